@@ -205,8 +205,9 @@ def test_proposal_at_a_follower_is_applied_on_all_nodes() -> None:
 
 
 def test_step_drops_a_forwarded_proposal_instead_of_blocking_when_there_is_no_leader() -> None:
-    """A node without a leader drops a forwarded proposal at once, so that `step` can go on to later messages. etcd raft
-    instead blocks until there is a leader, so votes must be delivered from another goroutine.
+    """A node that knows no leader receives a forwarded proposal, and then a heartbeat. `step` must drop the proposal at
+    once, so that its caller can go on to deliver the heartbeat. etcd raft instead blocks until there is a leader, so it
+    needs another goroutine to deliver later messages.
     """
 
     async def scenario() -> None:

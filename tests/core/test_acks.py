@@ -104,8 +104,9 @@ def test_an_ack_frees_inflights_up_to_its_index() -> None:
 
 
 def test_an_ack_of_the_last_index_in_probe_advances_match_and_next() -> None:
-    """A follower may already hold entries from a leader of an earlier term, so a leader must accept an ack that goes
-    beyond the index that it probed.
+    """A new leader probes a follower with an append that follows index 5, and the follower acknowledges index 6. A
+    follower may hold more than the leader assumes, for instance entries from an earlier leader. The leader must accept
+    the ack and continue from index 7.
     """
     node = leader((1,) * 5)
     node.step(acked(6, 2))
@@ -147,8 +148,9 @@ def test_a_rejection_at_or_below_match_is_ignored(index: int) -> None:
 
 @pytest.mark.parametrize("index", [0, 4, 5])
 def test_a_rejection_of_an_acked_index_defers_resending_to_the_next_heartbeat(index: int) -> None:
-    """A follower whose disk was wiped rejects an append at an index that it once acknowledged. It would reject an
-    immediate resend too, so the leader retries only after a heartbeat response.
+    """A follower acknowledges index 5. It later rejects an append at or below that index, as it would after its disk
+    was wiped. An immediate resend would be rejected too, so the leader must wait for a heartbeat response before it
+    resends.
     """
     node = replicating()
     node.raw.report_unreachable(2)
@@ -193,8 +195,9 @@ def test_next_probe_index_skips_entries_with_terms_above_the_hint_term(
     hint_term=st.integers(0, 7),
 )
 def test_next_probe_index_never_skips_an_entry_that_may_match(ours: list[int], hint_index: int, hint_term: int) -> None:
-    """A follower's reject hint (index, term) says that its entries up to that index have at most that term. Any such
-    entry in the leader's log may match, so the leader's next probe must not go below it.
+    """A follower rejects an append with a hint (index, term): its entries up to that index have at most that term. The
+    leader uses the hint to search backwards for the last entry that both logs share. It must not skip any entry of its
+    own whose index and term are within the hint, because that entry may be the shared one.
     """
     log = RaftLog(storage_of(ConfState((1,)), ours), 1)
     probe = acks.next_probe_index(log, hint_index, hint_term)
@@ -330,8 +333,9 @@ def test_an_ack_below_the_compacted_index_keeps_the_snapshot_pending() -> None:
 
 
 def test_an_ack_below_the_pending_snapshot_but_in_the_log_resumes_replication() -> None:
-    """A leader whose log starts at index 5 has sent a follower a snapshot at index 8. The follower acknowledges index
-    6, from a different snapshot, so the leader can continue from its log without waiting.
+    """A leader whose log starts at index 5 sends a lagging follower a snapshot at index 8. The follower then
+    acknowledges index 6, as if it had installed an older snapshot. The leader still has all entries after index 6, so
+    it must send them without waiting for its own snapshot to arrive.
     """
     node = leader((1,) * 9)
     node.storage.create_snapshot(8, ConfState((1, 2, 3)), b"state")
@@ -357,8 +361,9 @@ def test_a_follower_with_a_pending_snapshot_is_sent_only_heartbeats() -> None:
 
 
 def test_a_removed_leader_commits_with_the_smaller_quorum_on_the_next_ack() -> None:
-    """A leader does not recompute the commit index when it applies its own removal. It must do so on the next ack, even
-    if that ack commits nothing by itself.
+    """A leader applies a conf change that removes it, and keeps leading. The only remaining voter has already
+    acknowledged entry 3, but the leader does not recompute its commit index at that point. A learner then acknowledges
+    an older entry. That ack must make the leader recompute the index and commit entry 3.
     """
     node = leader(conf_state=ConfState((2,), (), (1, 2, 3, 4, 5), (4,)), step_down_on_removal=False)
     follow(node, 2, 3)

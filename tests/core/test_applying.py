@@ -195,8 +195,9 @@ class Repeating(RandomCluster):
 @pytest.mark.parametrize("rebuilt", [False, True], ids=["the node itself", "built from its export"])
 @pytest.mark.parametrize("setting", ["asynchronous", "batching and asynchronous", "tight and asynchronous", "tight"])
 def test_exactly_the_unacknowledged_batches_count_against_the_apply_size_limit(setting: str, rebuilt: bool) -> None:
-    """A node counts the bytes of committed entries that are being applied. In random runs, the count must stay exact
-    although apply responses are duplicated and snapshots supersede unapplied entries.
+    """To enforce `max_committed_size_per_ready`, a node counts the bytes of committed entries that its application has
+    received but not yet reported as applied. Random runs duplicate those reports, and install snapshots that supersede
+    unapplied entries. The count must stay exact throughout.
     """
     seen: list[tuple[bool, bool]] = []
     for seed in range(5):
@@ -282,8 +283,9 @@ def test_step_storage_refuses_all_but_responses_of_local_storage_threads(
 
 @pytest.mark.parametrize("answer", [acked(1, 1, from_=1), voted(1, from_=1), voted(1, from_=1, pre=True)])
 def test_step_storage_accepts_self_addressed_responses_on_a_removed_node(answer: Message) -> None:
-    """A node may apply its own removal while a log write is in progress. The acks and votes that it sends itself after
-    the write then come from a non-member, and must still be accepted.
+    """With async storage writes, a node sends itself its own ack or vote once a log write has finished. The node may be
+    removed from the group during the write, so that message then comes from a non-member. `step_storage` must still
+    accept it without raising.
     """
     node = host(voters=(2, 3), async_storage_writes=True)
     node.raw.step_storage(answer)
@@ -291,7 +293,9 @@ def test_step_storage_accepts_self_addressed_responses_on_a_removed_node(answer:
 
 
 def test_an_apply_response_for_entries_not_yet_returned_in_a_ready_is_ignored() -> None:
-    """Accepting a premature apply response would mark entries as applied that the application never got."""
+    """A node has three committed entries, and has given its application only the first. It then receives responses that
+    report entries 2 and 3 as applied. It must ignore them, or the application would never get those entries.
+    """
     node = host((1, 1, 1), commit=3, async_storage_writes=True, max_committed_size_per_ready=1)
     assert [entry.index for entry in node.begin().committed_entries] == [1]
     for last in (2, 3):
@@ -346,8 +350,9 @@ def test_advance_marks_only_the_entries_of_the_last_ready_as_stable() -> None:
 
 
 def test_a_write_finished_after_a_term_change_marks_no_entries_stable() -> None:
-    """A new leader may replace a follower's entries while they are being written. A write that began in an earlier term
-    therefore marks nothing as stable, and the next write does.
+    """A follower starts writing two entries of term 1 to disk. Before the write finishes, a leader of term 2 replaces
+    the second entry. The finished write is now outdated, so the follower must count no entry as durable until its next
+    write finishes.
     """
     node = host(term=1)
     node.raw.step(append(1, (0, 0), log_of([1, 1])))
@@ -361,8 +366,9 @@ def test_a_write_finished_after_a_term_change_marks_no_entries_stable() -> None:
 
 
 def test_a_single_voter_elected_with_pre_vote_ends_with_a_fully_stable_log() -> None:
-    """A single voter handles its own pre-vote, which raises its term, before it learns that its log write has finished.
-    That term change must not leave any entry marked as unstable.
+    """A group's only voter campaigns with pre-vote. It wins the pre-vote and raises its term before it learns that its
+    log write has finished. A write from an earlier term marks no entries as durable. Even so, the node must end up as
+    leader with its whole log marked as durable.
     """
     node = host((1,), voters=(1,))
     node.raw.campaign()

@@ -113,8 +113,9 @@ def _probed_and_answered(**knobs: Any) -> Host:
 
 
 def test_a_proposal_is_not_batched_into_an_append_queued_in_probe_state() -> None:
-    """An append that a leader queues while probing a follower is not recorded in the inflight window. Later proposals
-    must not be merged into it, because the window has no slot to count their bytes in.
+    """A leader queues an append for a follower in probe state, where appends do not count against the inflight limits.
+    Before that append is sent, an ack moves the follower to replicate state, and a new proposal arrives. The proposal
+    must get an append of its own, so that its bytes count as inflight.
     """
     node = _probed_and_answered()
     last = node.last

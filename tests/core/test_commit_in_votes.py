@@ -66,8 +66,9 @@ def test_a_pre_vote_with_a_stale_or_mismatched_commit_index_changes_neither_comm
 
 
 def test_a_node_that_learns_a_commit_index_from_a_pre_vote_adopts_the_term_of_the_sender():
-    """A node in term 2 learns from a pre-vote request that entry 2 was committed in term 3. The node must move to term
-    3, or it would acknowledge index 2 to the leader of term 2, which has a different entry there.
+    """A node in term 2 receives a pre-vote request from a node in term 3, which says that entry 2 is committed. The
+    receiver commits its entry 2. The stale leader of term 2, which has a different entry 2, then sends it an append.
+    The receiver must have moved to term 3 by then, or it would acknowledge index 2 to that leader.
     """
     node = host((1, 1), term=2)
     granted = only(node.step(telling(vote_for(4, (3, 3), pre=True), 1, 2)))

@@ -124,8 +124,8 @@ def test_a_conf_change_is_refused_while_the_last_is_committed_but_unapplied() ->
 
 
 def test_a_new_leader_refuses_conf_changes_until_inherited_entries_are_applied() -> None:
-    """A new leader's unapplied entries from earlier terms may include a conf change, and only one conf change may be
-    pending at a time.
+    """Only one conf change may be pending at a time. A new leader has unapplied entries from an earlier term, and any
+    of them could be a conf change. It must therefore refuse new conf changes until it has applied those entries.
     """
     node = leader((1, 1), commit=1)
     node.raw.propose_conf_change(change("v4"))

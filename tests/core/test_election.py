@@ -108,8 +108,9 @@ def test_an_unapplied_conf_change_blocks_a_campaign_at_any_apply_batch_size() ->
 
 
 def test_campaign_is_refused_while_compacted_entries_are_not_yet_reported_as_applied() -> None:
-    """An application may apply and compact entries before it reports them as applied. Until that report, the node
-    cannot rule out an unapplied conf change among them, so it must not campaign.
+    """An application receives committed entries and compacts them out of the log, but has not yet reported them as
+    applied. A node may not campaign with an unapplied conf change, and it can no longer read those entries to check for
+    one. It must therefore refuse to campaign until the report arrives.
     """
     node = host((1, 1, 1), commit=3, async_storage_writes=True)
     node.begin()
@@ -395,8 +396,9 @@ def test_a_candidate_with_a_less_up_to_date_log_gets_no_vote(last: tuple[int, in
 
 
 def test_a_node_at_term_0_sends_no_pre_vote_rejection() -> None:
-    """A pre-vote rejection must carry its sender's term, so a node that is still at term 0 stays silent instead. etcd
-    raft panics in this case.
+    """A node starts from a snapshot while still at term 0, and a node with a shorter log asks it for a pre-vote. A
+    rejection has to carry its sender's term, and 0 means that a message has no term. The node must therefore send no
+    reply. etcd raft panics in this case.
     """
     storage = MemoryStorage()
     storage.apply_snapshot(Snapshot(b"founded", SnapshotMetadata(ConfState((1, 2, 3)), 9, 1)))

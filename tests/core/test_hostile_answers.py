@@ -152,8 +152,9 @@ def test_an_append_commits_at_most_up_to_its_last_entry(entries: int, commit: in
 
 
 def test_an_append_neither_acks_nor_commits_the_log_tail_beyond_its_entries() -> None:
-    """An append proves that a follower's log matches only up to the append's last entry. Later entries may come from
-    another leader, so the follower must neither acknowledge nor commit them.
+    """A follower with five entries receives an append that ends at index 4 and carries commit index 5. The append does
+    not prove that the follower's entry 5 matches the leader's. The follower must therefore acknowledge and commit only
+    up to index 4.
     """
     node = in_role(FOLLOWER)
     answer = only(node.step(append(TERM, (2, 3), log_of([3], 4), commit=5)))

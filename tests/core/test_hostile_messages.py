@@ -347,8 +347,9 @@ def test_a_leader_accepts_its_own_proposal_forwarded_back() -> None:
 
 
 def test_a_leader_that_receives_its_own_forwarded_read_twice_drops_the_second_copy() -> None:
-    """A follower forwards a read, becomes leader, and receives its own request back twice. It must drop the second
-    copy: such a copy is a duplicate or predates a restart, so no caller waits for it.
+    """A follower forwards a read request to its leader, and is then elected leader itself. The request is forwarded
+    back to it, and it queues the read for the caller that is waiting. A duplicate of the request then arrives. No
+    caller waits for a second answer, so the node must drop the duplicate.
     """
     node = in_role(FOLLOWER)
     node.raw.read_index(b"r")

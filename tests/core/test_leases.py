@@ -91,8 +91,9 @@ def test_with_bounded_lease_off_a_leader_serves_reads_before_any_heartbeat_respo
 
 @pytest.mark.parametrize("transfers", [False, True], ids=["left alone", "with transfers that fail"])
 def test_isolated_leader_serves_no_read_after_a_new_leader_is_elected(transfers: bool) -> None:
-    """An isolated leader's read lease must expire before another leader is elected. Stepping down by check-quorum is
-    not enough: the check runs only once per election timeout, and each leader transfer delays it.
+    """A leader that serves reads from a lease is cut off, and the other nodes elect a new leader. The old leader may
+    not have stepped down yet: it checks for a quorum only once per election timeout, and each attempted leader transfer
+    delays that check. Its lease must have expired anyway, so that it serves no stale read.
     """
     cluster = Cluster(read_only_option=LEASES, lease_survives_restart=False)
     old = cluster[1]
@@ -219,8 +220,9 @@ def test_heartbeat_of_an_earlier_term_does_not_make_a_follower_withhold_votes() 
 
 @pytest.mark.parametrize("pre_vote", [False, True])
 def test_candidate_steps_down_and_withholds_votes_after_a_heartbeat(pre_vote: bool) -> None:
-    """A candidate that answers a heartbeat supports the leader's read lease, so it must withhold votes for a while.
-    That must hold even after a message of a later term makes it forget the leader.
+    """A candidate receives a leader's heartbeat, becomes a follower and replies. The leader may base a read lease on
+    that reply. A message of a later term then makes the follower forget the leader. The follower must still ignore vote
+    requests, because the lease may still be running.
     """
     node = _follower(pre_vote=pre_vote)
     node.time_out()

@@ -100,8 +100,9 @@ def test_an_empty_log_has_last_index_and_last_term_zero() -> None:
 
 
 def test_log_ignores_stored_entries_beyond_its_last_index() -> None:
-    """A Storage may hold entries from another writer, or replaced entries that are not yet deleted. `RaftLog` therefore
-    trusts its own last index over the Storage's.
+    """Two entries are appended directly to a Storage, bypassing the `RaftLog` that reads from it. The log must ignore
+    them and keep its own last index. Such extra entries may come from another writer, or may have been replaced but not
+    yet deleted.
     """
     storage = stored(1, 1)
     log = log_of(storage)

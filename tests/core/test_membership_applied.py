@@ -281,8 +281,9 @@ def test_retry_auto_leave_leaves_the_joint_configuration_after_a_failed_transfer
 
 
 def test_next_leader_leaves_the_joint_configuration_after_a_crash_in_a_transfer() -> None:
-    """A leader transfer delays leaving a joint configuration, and then the leader crashes. The next leader must propose
-    leaving it, although it applied the joint configuration while still a follower.
+    """A group enters a joint configuration that is to be left automatically. Its leader is transferring leadership and
+    so cannot propose leaving, and then it crashes. A follower that has already applied the joint configuration is
+    elected. That new leader must propose leaving it.
     """
     cluster = _joint_during_a_transfer()
     assert cluster[2].raw.status().config.is_joint()
@@ -323,8 +324,9 @@ def test_auto_leave_is_not_proposed_again_while_uncommitted() -> None:
 
 
 def test_joint_config_is_left_automatically_after_an_oversized_manual_leave_is_dropped() -> None:
-    """A manual proposal to leave a joint configuration is dropped because its context exceeds
-    `max_uncommitted_entries_size`. The leader's automatic proposal to leave is empty, so it always fits.
+    """A group is in a joint configuration that is to be left automatically. The application also proposes leaving, but
+    attaches context bytes, and its proposal is dropped for exceeding `max_uncommitted_entries_size`. The group must
+    still leave, because the leader's own proposal is empty and always fits.
     """
     cluster = _joint_during_a_transfer(max_uncommitted_entries_size=1)
     cluster[1].raw.transfer_leader(1)
@@ -401,8 +403,9 @@ def test_forgotten_apply_conf_change_call_logs_a_warning_even_after_an_earlier_e
 
 
 def test_late_or_repeated_apply_responses_log_no_apply_conf_change_warning() -> None:
-    """A node warns if a conf change entry is reported as applied without a call to `apply_conf_change`. Here both of
-    two conf changes get their call, so late and duplicate reports must not trigger the warning.
+    """A node logs a warning if its application reports a conf change entry as applied without having called
+    `apply_conf_change`. Here the application makes that call for two entries, and only then reports each entry as
+    applied, twice. No call was forgotten, so the node must log no warning.
     """
     logger = _Warnings()
     node = ready_leader(

@@ -190,8 +190,9 @@ def test_a_dropped_proposal_raises_with_its_reason_and_leaves_the_state_unchange
 
 
 def test_dropped_proposal_reports_leader_removal_over_a_transfer_and_a_transfer_over_the_size_limit() -> None:
-    """When a proposal is dropped for several reasons at once, the error should name the one that waiting will not
-    resolve.
+    """A leader reaches its limit of uncommitted bytes, then starts a leader transfer, and then is removed from the
+    group. Each of these is a reason to drop proposals. When several hold at once, the error must name the one that
+    waiting is least likely to resolve: removal first, and then the transfer.
     """
     node = leader(step_down_on_removal=False, max_uncommitted_entries_size=1)
     node.raw.propose(b"x")

@@ -383,8 +383,9 @@ def test_unconfirmed_read_is_aborted_when_the_leader_loses_its_quorum_and_steps_
 
 
 def test_an_aborted_read_alone_does_not_trigger_a_ready() -> None:
-    """`has_ready` need not look at aborted reads, because any event that aborts a read produces a Ready by itself. etcd
-    raft, which does not report aborted reads, produces no Ready for them either.
+    """A node's only unreported event is an aborted read. `has_ready` must stay false, as in etcd raft, and the next
+    Ready must report the read once. This delays nothing in practice, because any event that aborts a read produces a
+    Ready by itself.
     """
     node = host()
     told = AbortedRead(b"r", ROLE_CHANGED)
@@ -434,8 +435,9 @@ def test_single_voter_answers_a_read_without_heartbeat_responses() -> None:
 
 @pytest.mark.parametrize("learners", [(), (2,)], ids=["alone", "with a learner that is down"])
 def test_single_voter_with_a_lease_accumulates_no_pending_reads(learners: tuple[int, ...]) -> None:
-    """A leader normally renews its read lease from heartbeat responses. A single voter gets none from other voters, so
-    it must not queue up renewals that wait for them.
+    """To renew its read lease, a leader normally queues an internal read that other voters confirm with heartbeat
+    responses. A group's only voter gets no such responses, so its queue would only grow. After 100 ticks it must have
+    nothing queued, and must still answer a read.
     """
     node = leader(
         voters=(1,),
@@ -599,8 +601,9 @@ def test_removed_leader_aborts_a_pending_read_only_when_stepping_down(steps_down
 
 @pytest.mark.parametrize("on", [True, False], ids=["answered", "as in the reference"])
 def test_forwarded_read_is_answered_after_its_sender_is_removed(on: bool) -> None:
-    """In a group of two, a follower forwards a read, its heartbeat response is lost, and then its removal commits. The
-    leader is now a quorum by itself, so with `recheck_reads` it answers the read.
+    """In a group of two, the follower forwards a read to the leader. The leader sends a heartbeat to confirm its
+    leadership, but gets no response. A conf change then removes the follower, which makes the leader a quorum by
+    itself. With `recheck_reads`, the leader must now answer the read.
     """
     node = leader(voters=(1, 2), recheck_reads=on)
     node.step(acked(node.last, node.term))
@@ -612,8 +615,9 @@ def test_forwarded_read_is_answered_after_its_sender_is_removed(on: bool) -> Non
 
 
 def test_earlier_heartbeat_responses_grant_a_lease_when_the_quorum_shrinks() -> None:
-    """Two of four voters have confirmed a leader's heartbeat, too few for a read lease. Once another voter is demoted,
-    those two are a quorum and the lease begins.
+    """A leader of four voters gets a heartbeat response from one follower. Two of four are no quorum, so the leader has
+    no read lease. A voter that did not respond is then demoted to learner. Two of three are a quorum, so the leader
+    must now serve reads from a lease without another heartbeat response.
     """
     node = leader(voters=(1, 2, 3, 4), read_only_option=LEASE_BASED, lease_survives_restart=False)
     follow(node, 2, 3)

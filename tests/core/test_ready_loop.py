@@ -450,8 +450,9 @@ def test_mutating_the_buffer_passed_to_make_snapshot_does_not_change_a_custom_lo
 
 
 def test_sending_a_snapshot_opens_no_second_channel_to_the_peer() -> None:
-    """`ReadyLoop` must send a snapshot through the send function that it already has for the peer. Asking the
-    application for another could open a second connection, which would reorder messages.
+    """`ReadyLoop` asks the application once per peer for a function that sends messages to that peer. When a lagging
+    peer later needs a snapshot, the loop must reuse that function. Asking again could open a second connection, which
+    would reorder messages.
     """
     group = Group()
     away = group.nodes.pop(3)

@@ -17,7 +17,10 @@ from raftpb import (
 
 
 def test_application_cannot_reject_the_leave_joint_conf_change() -> None:
-    """If the application could reject leaving a joint configuration, the leader would propose it again for ever."""
+    """An application may veto committed conf changes through `allows_change`. Here it allows entering a joint
+    configuration, but would veto leaving it. The group must leave anyway, or the leader would propose leaving again for
+    ever.
+    """
 
     class Strict(App):
         def allows_change(self, entry: Entry) -> bool:
@@ -31,7 +34,10 @@ def test_application_cannot_reject_the_leave_joint_conf_change() -> None:
 
 
 def test_a_new_term_is_synced_with_asynchronous_writes() -> None:
-    """Later writes in the same term may omit the hard state, so the write with the new term must be synced."""
+    """A follower learns of term 5 from a heartbeat, and asks its application to write that term to disk. A write
+    includes the term only when the hard state has changed, so later writes of entries may not store it again. This
+    first write must therefore have `must_sync` set.
+    """
     lone = Lone(DurableApp(), is_async=True)
     lone.app.is_slow = True
     lone.node.step(Message(MessageType.MsgHeartbeat, 1, 2, 5))

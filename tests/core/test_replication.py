@@ -173,7 +173,9 @@ def test_commit_in_a_joint_configuration_needs_majorities_of_incoming_and_outgoi
 
 
 def test_entries_of_earlier_terms_commit_only_with_an_entry_of_the_leaders_term() -> None:
-    """Entries of earlier terms commit only with an entry of the leader's own term (Raft thesis, figure 3.7)."""
+    """Both followers acknowledge a new leader's entries from earlier terms. A later leader could still overwrite such
+    entries (Raft thesis, figure 3.7). The leader must commit them only once a quorum also has an entry of its own term.
+    """
     node = leader((1, 2, 2))
     node.step(acked(3, 3), acked(3, 3, from_=3))
     assert (node.progress(2).match, node.progress(3).match, node.commit) == (3, 3, 0)
@@ -241,8 +243,9 @@ def test_commit_index_in_flight_is_not_sent_again() -> None:
 
 
 def test_commit_index_is_resent_after_a_heartbeat_carried_a_lower_one() -> None:
-    """A heartbeat with a lower commit index may overtake an append that carried a higher one, so the leader sends the
-    higher commit index again at the follower's next ack.
+    """A leader sends commit index 2 in an append to a follower that has acknowledged only index 1. Its next heartbeat
+    to that follower can carry only commit index 1, and may overtake the append. When the follower acknowledges index 2,
+    the leader must send commit index 2 again.
     """
     node = leader()
     follow(node, 2, 3)

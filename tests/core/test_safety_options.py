@@ -68,8 +68,10 @@ def test_persist_before_vote_request_holds_vote_requests_until_the_write(on: boo
 
 @ON_OFF
 def test_persist_before_vote_request_prevents_winning_with_pre_crash_votes(on: bool) -> None:
-    """A candidate requests votes before persisting its term, crashes, loses entries, and campaigns again in the same
-    term. Votes granted before the crash could then elect it without those entries.
+    """A candidate requests votes before its new term and its latest entries are on disk, and a voter grants one. The
+    candidate crashes, loses both, and so campaigns for the same term again. The old vote then arrives and elects it,
+    although it lacks committed entries. `persist_before_vote_request` must prevent this by delaying vote requests until
+    the disk write has finished.
     """
     knobs: dict[str, Any] = {"pre_vote": False, "check_quorum": False, "async_storage_writes": True}
     node = host((1,), persist_before_vote_request=on, **knobs)
@@ -141,8 +143,9 @@ def test_just_restarted_node_campaigns_and_votes_in_a_leader_transfer_despite_a_
 
 
 def test_restarted_node_campaigns_on_election_timeout_even_if_leases_survive_restarts() -> None:
-    """A restarted node does not campaign while a leader's read lease may still run. No election timeout is shorter than
-    that wait, so the wait never delays a normal election.
+    """With `lease_survives_restart`, a restarted node waits before it campaigns, because a leader may still hold a read
+    lease. That wait is no longer than the shortest election timeout. The node must therefore still campaign at its
+    first election timeout.
     """
     node = restarted(True, election_tick=2, heartbeat_tick=1)
     node.time_out()
@@ -344,8 +347,9 @@ def test_check_quorum_makes_a_leader_without_a_quorum_step_down(on: bool) -> Non
 
 
 def test_wiped_node_ignores_a_commit_index_beyond_its_log() -> None:
-    """A follower acknowledged index 3 before its disk was wiped, and now receives commit index 3. Its present entries
-    may not match the leader's, so it must not commit them.
+    """A follower has lost part of its log, which now ends at index 1. Its leader does not know that, and sends a
+    heartbeat with commit index 3. The follower's remaining entry may differ from the leader's. It must commit nothing
+    from that heartbeat, and must report the suspected loss in its status.
     """
     node = host((1,), term=1)
     node.step(heartbeat(1, 3))

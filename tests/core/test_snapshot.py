@@ -243,8 +243,9 @@ def test_older_conf_change_does_not_alter_the_snapshot_configuration(async_stora
 def test_apply_conf_change_result_is_independent_of_a_pending_snapshot(
     async_storage_writes: bool, snapshots: list[int]
 ) -> None:
-    """A follower receives a snapshot while older conf changes still wait to be applied. `apply_conf_change` builds its
-    result on the old configuration until the snapshot is durable, and on the snapshot's afterwards.
+    """A follower gives its application two committed conf changes, and then receives a newer snapshot. The application
+    applies both changes before it saves the snapshot. `apply_conf_change` must return what it would have returned
+    without the snapshot. Once the snapshot is saved, further changes must build on the snapshot's configuration.
     """
     node = host((1, 1), async_storage_writes=async_storage_writes)
     changes = [

@@ -321,9 +321,10 @@ def test_commit_index_is_raised_to_the_applied_index_at_start() -> None:
 
 
 def test_uncommitted_conf_change_counts_as_committed_at_start_if_the_log_has_a_later_one() -> None:
-    """Two conf changes grew a group from three voters to five, and then a power failure lost a node's commit index. The
-    node must treat the first change as committed. Otherwise two of the original three voters could elect a leader while
-    the present five have another.
+    """Two conf changes grow a group from three voters to five. A node restarts with both in its log, but with an old
+    commit index that covers neither. If it used the original three voters, two of them could elect a second leader. A
+    leader appends a conf change only after the previous one has committed, so the node must treat the first as
+    committed and apply it before campaigning.
     """
     storage = MemoryStorage()
     storage.apply_snapshot(Snapshot(b"", SnapshotMetadata(MEMBERS, 1, 1)))
@@ -353,8 +354,9 @@ def test_start_finds_conf_changes_in_the_log_at_any_max_committed_size_per_ready
 
 
 def test_partly_written_bootstrap_entries_do_not_count_as_committed() -> None:
-    """`bootstrap` writes one conf change per peer, and a crash leaves only some of them in the log. If the first
-    counted as committed at restart, the node would be the only voter and would elect itself.
+    """`bootstrap` writes one conf change per peer, and a crash leaves only the first two in the log. At restart, a conf
+    change normally counts as committed if another follows it. Here that would make the node the only voter, able to
+    elect itself. The node must therefore treat neither entry as committed.
     """
     storage = MemoryStorage()
     changes = [encode_conf_change(ConfChange(ADD_NODE, id)) for id in (1, 2)]

@@ -207,8 +207,8 @@ def test_huge_tick_counts_start_only_one_election() -> None:
 
 
 def test_learner_does_not_campaign_and_an_append_resets_its_election_timer() -> None:
-    """An append must reset a learner's election timer. A learner whose timer had run out would campaign as soon as it
-    was promoted.
+    """A learner hears from no leader for a whole election timeout, and must not campaign. It then receives an append,
+    which must reset its election timer. Otherwise it would campaign as soon as it was promoted to voter.
     """
     node = host(voters=(2, 3), learners=(1,))
     node.raw.tick(10)

@@ -70,7 +70,10 @@ def test_lock_passes_to_the_next_owner_only_after_its_lease_expires() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("seconds", [0.3, 0.95, 2.5, 4.9])
 def test_lock_lease_runs_its_full_time_across_a_leader_crash(seconds: float) -> None:
-    """A lock's lease does not run down without a leader, so a leader crash can lengthen it but never shorten it."""
+    """A client takes a lock with a 5 s lease, and then the Raft leader crashes. Only a leader counts leases down, so
+    the election may lengthen the lease. A second client must get the lock, but no earlier than 5 s after the first
+    asked for it.
+    """
 
     async def scenario() -> None:
         cluster = await LockCluster.open()
@@ -91,9 +94,9 @@ def test_lock_lease_runs_its_full_time_across_a_leader_crash(seconds: float) -> 
 
 
 def test_deposed_leader_cannot_shorten_a_lock_lease() -> None:
-    """A lock's lease runs down through clock entries that the leader proposes once a second.
-
-    A partitioned leader keeps proposing them, and none may count against the lease after the partition heals.
+    """A leader counts a lock's lease down by proposing one entry per second. It is cut off and keeps proposing such
+    entries, while a new leader takes over the countdown. The partition then heals. The old leader's proposals must not
+    count as well, or the lease would expire early.
     """
 
     async def scenario() -> None:

@@ -119,10 +119,9 @@ def test_backup_starts_over_after_history_lost_error(tmp_path: Path) -> None:
 
 
 def test_idle_watch_resumes_at_its_revision_after_its_node_fails(capsys: pytest.CaptureFixture[str]) -> None:
-    """A watch learns the store's revision, but sees no change before its node dies.
-
-    Its first reconnection fails too. Each reconnection must ask for the changes after that revision, so that none is
-    missed.
+    """A client starts watching a key-value store at revision 4. Its node fails before any key changes, and its first
+    reconnection fails too. Each reconnection must ask for changes from revision 5 on, so that no change made during the
+    outage is missed.
     """
 
     async def scenario() -> None:

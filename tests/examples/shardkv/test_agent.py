@@ -138,10 +138,9 @@ class SettlingRoutes:
 def test_membership_change_is_reported_complete_only_after_unwanted_nodes_are_removed(
     reached: tuple[int, ...], is_settled: bool
 ) -> None:
-    """A membership change that excludes node 4 begins while an earlier change is still adding that node.
-
-    Excluded nodes delete their logs once a change is reported complete, so the report must wait until node 4 is no
-    member.
+    """A Raft group is still adding node 4 when a newer membership change asks for nodes 1, 2 and 5 only. Node 4 may
+    therefore become a member although it is no longer wanted. Unwanted nodes delete their logs once the leader reports
+    the newer change as complete. The leader must not send that report while node 4 is a member.
     """
 
     async def scenario() -> None:
@@ -156,10 +155,9 @@ def test_membership_change_is_reported_complete_only_after_unwanted_nodes_are_re
 
 
 def test_removed_node_does_not_report_the_membership_change_as_complete() -> None:
-    """Removed nodes delete their logs once a membership change is reported complete.
-
-    A removed leader cannot know whether the remaining members can elect a leader without those logs, so it leaves the
-    report to its successor.
+    """A leader carries out a membership change that removes the leader itself. Removed nodes delete their logs once the
+    change is reported complete. The old leader cannot know whether the remaining members can elect a leader without
+    those logs. It must therefore leave the report to its successor.
     """
 
     async def scenario() -> None:

@@ -125,9 +125,9 @@ def test_shard_group_that_has_no_quorum_and_owns_no_slot_can_be_removed_from_the
 
 
 def test_move_of_a_frozen_slot_is_not_rolled_back_while_its_receiver_has_no_quorum() -> None:
-    """A hash slot is frozen at its source for a move to another shard group, which has lost its quorum.
-
-    That group may already own the slot and have acknowledged writes to it, so rolling the move back could lose them.
+    """A hash slot is moving from shard group 2 to group 1, and group 2 has already stopped accepting writes to it.
+    Group 1 has lost its quorum and is told to leave the cluster. It may have taken over the slot and acknowledged
+    writes before that. The move must stay pending, because giving the slot back to group 2 could lose those writes.
     """
     meta, routes = leaving_without_a_quorum(2)
     freeze(routes.shard, 7)
@@ -137,8 +137,11 @@ def test_move_of_a_frozen_slot_is_not_rolled_back_while_its_receiver_has_no_quor
 
 
 def test_move_of_an_unowned_slot_is_not_rolled_back_if_the_receiver_owns_the_previous_slot() -> None:
-    """A shard group without a quorum owns hash slot 7 and is being assigned slot 8, of which it may already serve an
-    empty copy. If slot 8 went to another group, a scan would run from slot 7 into that copy and miss keys.
+    """Hash slots that have no owner yet are being assigned to shard group 1, which loses its quorum and is told to
+    leave the cluster. Slot 7 is recorded as assigned and slot 8 is not, but group 1 may already hold an empty slot 8. A
+    key scan continues from one slot into the next if the same group holds both. If another group stored keys in slot 8,
+    a scan from slot 7 would read group 1's empty slot and miss them. Slot 8 must therefore not be given to another
+    group.
     """
     meta, routes = leaving_without_a_quorum(META)
     meta.apply([Request(1, 1, end_command(7, 5, True))])

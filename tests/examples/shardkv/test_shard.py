@@ -161,10 +161,9 @@ def test_request_retried_in_a_session_is_applied_once() -> None:
 
 
 def test_session_is_valid_only_in_the_slot_that_opened_it() -> None:
-    """Each hash slot keeps its own client sessions to deduplicate writes.
-
-    If two slots issued the same session id, a write sent to the wrong slot could use up another client's request
-    numbers.
+    """Each hash slot deduplicates writes by session id and request number. Two clients open sessions in different
+    slots, and the first then writes to the second's slot with its own session id. That write must be refused. If both
+    slots had issued the same id, it would use up a request number of the second client.
     """
     other = b"{b}"
     shard = owning(SLOT, slot_of(other))

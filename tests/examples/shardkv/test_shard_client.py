@@ -227,10 +227,10 @@ def test_applied_group_removal_gets_grpc_status_unknown_if_rereading_the_slot_ma
 
 
 def test_client_refreshes_its_map_to_find_a_slot_that_moved_twice() -> None:
-    """A hash slot has moved from shard group 1 to 2 to 3, and group 2 is importing it again.
-
-    A client with stale routes is sent back and forth between groups 1 and 2, so it must fetch the current slot map to
-    reach group 3.
+    """A hash slot has moved from shard group 1 to group 2 and on to group 3, and is now moving back to group 2. A
+    client with an outdated slot map asks group 1 for a key, and is redirected to group 2. Group 2 replies that it is
+    still importing the slot, so the client returns to group 1. To leave this loop, the client must fetch the current
+    map and read from group 3.
     """
 
     class Moving(OneGroup):
