@@ -269,8 +269,9 @@ def test_disconnect_releases_the_clients_pending_requests_and_bytes() -> None:
 
 
 def test_unread_requests_of_a_disconnected_client_do_not_count_towards_the_byte_limit() -> None:
-    """A client sends more requests than a server reads at once, and disconnects. The requests left unread must not be
-    charged to the server's limit on the bytes of pending requests.
+    """A server limits the total bytes of its clients' pending requests. A client sends four requests, and disconnects
+    when the server has read only two. The server's count of pending bytes must return to zero, and the unread requests
+    must not raise it later.
     """
 
     async def scenario() -> None:
@@ -291,9 +292,9 @@ def test_unread_requests_of_a_disconnected_client_do_not_count_towards_the_byte_
 
 
 def test_request_parsed_after_a_disconnect_does_not_count_towards_the_byte_limit() -> None:
-    """A client sends thousands of pings and one request, and disconnects. The server notices the disconnect when it
-    answers the first pings, and reaches the request only later. It must not charge that request to its limit on pending
-    bytes.
+    """A server limits the total bytes of its clients' pending requests. A client sends thousands of pings and then one
+    request, and disconnects. The server notices the disconnect while it answers the pings, and parses the request only
+    afterwards. Its count of pending bytes must stay at zero.
     """
 
     async def scenario() -> None:

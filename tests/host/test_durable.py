@@ -79,8 +79,9 @@ def test_opening_a_durable_state_syncs_its_parent_directory(
 def test_sqlite_wal_stays_bounded_under_continuous_requests(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, few_pages: int, most_pages: int
 ) -> None:
-    """SQLite's write-ahead log must be reset from time to time, even if requests never pause. A reset blocks while the
-    remaining pages are checkpointed, so the log may grow to a higher limit if many pages remain.
+    """An SQLite state machine applies requests without a pause, so its write-ahead log grows until it is reset. A reset
+    blocks while it copies the log's outstanding pages into the database. It is therefore put off until a higher size
+    limit if many pages are outstanding. With few such pages or many, the log file must stop growing.
     """
     monkeypatch.setattr(durable, "_LONG_PAGES", 20)
     monkeypatch.setattr(durable, "_FEW_PAGES", few_pages)
@@ -99,9 +100,10 @@ def test_sqlite_wal_stays_bounded_under_continuous_requests(
 
 
 def test_sqlite_shared_memory_lock_is_still_held_after_syncs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """SQLite holds a lock on a database's `-shm` file, the index of its write-ahead log, and syncing must not release
-    it. Otherwise another process that opens the database truncates that file, which crashes a node whose write-ahead
-    log is long.
+    """SQLite locks a database's `-shm` file, the index of its write-ahead log, to show that the file is in use. Without
+    that lock, another process that opens the database truncates the file, which crashes a node with a long write-ahead
+    log. Here a state machine syncs its database to disk 100 times. A second process must then still find the file
+    locked.
     """
     monkeypatch.setattr(durable, "_LONG_PAGES", 20)
     sums = Sums(tmp_path)
@@ -303,8 +305,9 @@ def test_a_state_that_is_ahead_of_the_log_is_refused(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_restored_backup_overrides_a_leftover_state_of_the_old_cluster(tmp_path: Path, kind: Kind) -> None:
-    """A backup is restored as a new cluster, but the old cluster's state machine files are still there. They are as
-    recent as the backup, but list the old members, so the backup must replace them.
+    """A cluster is backed up, and the backup is restored as a new cluster at another address. The new node starts with
+    the state machine files that the old node left behind. Those files are as recent as the backup, but list the old
+    address. The node must replace them with the backup's state, and report its new address.
     """
 
     async def scenario() -> None:
@@ -407,8 +410,9 @@ def test_replaced_states_do_not_fill_the_disk_when_snapshots_arrive_without_a_pa
 
 
 def test_closed_state_machine_cannot_install_a_snapshot_over_its_successors_state(tmp_path: Path, kind: Kind) -> None:
-    """After `open_group` times out, its worker thread may still try to install a snapshot. If a new state machine has
-    taken over the directory by then, that install must fail and leave the new state alone.
+    """A state machine is closed, and a second one opens the same directory and saves a write. The first then tries to
+    install a snapshot, as a worker thread may do after `open_group` has timed out. That install must fail, and the
+    second state machine's write must survive.
     """
     given_up = kind(tmp_path / "sums")
     state = ReplicaState(given_up)

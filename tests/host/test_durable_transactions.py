@@ -212,8 +212,9 @@ def test_after_a_rollback_the_host_stops_and_a_restart_has_each_request_once(tmp
 def test_sync_starts_no_sqlite_checkpoint_when_the_wal_is_already_fully_checkpointed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Once a checkpoint has copied SQLite's whole write-ahead log, the next commit may reset that log. SQLite up to
-    3.51.2 loses commits if another checkpoint starts at that moment, so a state machine must not start one then.
+    """Syncing an SQLite state machine runs a checkpoint, which copies the write-ahead log into the database. Once all
+    of the log is copied, the next commit may reset it. SQLite up to 3.51.2 loses commits if another checkpoint starts
+    during that reset. Of three syncs after one request, only the first must therefore start a checkpoint.
     """
     started, settings = [], set()
     connect = sqlite3.connect

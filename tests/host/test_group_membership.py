@@ -427,8 +427,9 @@ def test_both_callers_get_the_error_when_their_merged_change_fails() -> None:
 
 @pytest.mark.slow
 def test_completing_one_change_does_not_complete_another_pending_change() -> None:
-    """A learner is added while the replacement of a voter still waits for its new node. The replacement must not be
-    reported as done too, or its caller would switch off a node that is still a voter.
+    """One call asks to replace a voter with a node that is not running yet, and waits. A second call adds an unrelated
+    learner, and completes. If the first call returned now too, its caller would switch off a node that is still a
+    voter. It must return only after its new node has started and replaced the voter.
     """
 
     async def scenario() -> None:
@@ -623,8 +624,10 @@ def test_membership_change_without_a_quorum_fails_with_may_still_happen() -> Non
 
 @pytest.mark.slow
 def test_change_fails_with_may_still_happen_if_its_partitioned_caller_cannot_learn_the_outcome() -> None:
-    """A node requests a membership change and is then partitioned, while the change is made and undone and many others
-    follow. After catching up by snapshot it cannot tell whether its change was made, and its error must say so.
+    """Node 3 asks to add node 4 as a voter, and is partitioned before that completes. The other nodes make node 4 a
+    voter, demote and promote it several times, and leave it a learner. Node 3 then catches up from a snapshot, which
+    does not show whether its change was ever made. Its call must fail with an error that says that the change may have
+    been made.
     """
 
     async def scenario(hosts: Hosts) -> None:

@@ -447,8 +447,9 @@ def test_closing_a_blocking_host_completes_or_fails_every_call_from_other_thread
 
 @pytest.mark.long
 def test_event_loop_stall_longer_than_the_election_timeout_causes_no_election(tmp_path: Path) -> None:
-    """After an event loop stall, a host must handle waiting messages before overdue ticks, or its followers would
-    campaign against a live leader. Twelve groups with very short election timeouts make the wrong order show.
+    """Three hosts share an event loop, which stalls for longer than an election timeout. Afterwards each host has both
+    unread messages and overdue clock ticks. If it handled the ticks first, its followers would campaign against live
+    leaders. The test runs twelve groups with very short timeouts to make that likely. No group's term may change.
     """
     names = tuple(f"group {number}" for number in range(12))
     hasty = GroupOptions(request_seconds=10.0, election_ticks=2)

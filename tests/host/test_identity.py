@@ -245,8 +245,9 @@ def test_old_copy_of_a_data_directory_is_reported_while_the_cluster_keeps_servin
 def test_emptied_majority_refuses_to_serve_beside_a_node_with_the_original_data(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Two of three nodes restart with empty data directories, and could form a new cluster with the old name, node ids
-    and addresses. They must refuse to serve, because the third node knows them with other data directories.
+    """A cluster of three nodes stops, two nodes lose their data directories, and all three restart. The two empty nodes
+    are a majority, and could form a new cluster with the old name, ids and addresses. The third node remembers the ids
+    of their former directories, and tells them of the mismatch. Both must then refuse to serve.
     """
 
     async def scenario() -> None:

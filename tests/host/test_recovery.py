@@ -133,9 +133,9 @@ def test_recover_abandons_a_pending_membership_change(tmp_path: Path, monkeypatc
 
 @pytest.mark.slow
 def test_recover_refuses_a_node_that_is_about_to_leave_the_group(tmp_path: Path) -> None:
-    """`recover` makes one surviving node the only voter, so it must refuse a node whose log holds its own pending
-    removal. That node would leave the group and could not be added again, which would make the last copy of the log
-    useless.
+    """After a loss of quorum, `recover` makes one surviving node the only voter. Here the chosen node's log ends with a
+    membership change that removes this very node. Once recovered, it would apply that change and leave the group for
+    good, making the last copy of the log useless. `recover` must refuse this node and change nothing.
     """
 
     async def scenario() -> None:
@@ -155,9 +155,9 @@ def test_recover_refuses_a_node_that_is_about_to_leave_the_group(tmp_path: Path)
 
 @pytest.mark.slow
 def test_recover_succeeds_on_a_node_that_stays_in_a_joint_configuration(tmp_path: Path) -> None:
-    """`recover` makes one surviving node the only voter by removing all others. If the survivor's log ends in a joint
-    configuration, leaving that configuration already removes the outgoing voter, which must not be removed a second
-    time.
+    """After a loss of quorum, `recover` makes one surviving node the only voter by removing all others. Here node 1
+    survives, and its log ends in a joint configuration that replaces node 2 with node 4. Leaving that configuration
+    already removes node 2, so `recover` must not remove it again. Node 1 must then serve as the only member.
     """
 
     async def scenario() -> None:

@@ -184,10 +184,9 @@ def moments_of_conversions(tree, home, faults):
     [(1, 3, 40), *(pytest.param(format, 12, 3, marks=pytest.mark.extended) for format in (0, 1))],
 )
 def test_storage_format_conversion_loses_no_data_after_a_crash_at_any_point(format, states, every, tmp_path, caplog):
-    """A power failure is simulated before each fsync while a storage file is converted from an old format.
-
-    In further runs, a first conversion is killed or finds the disk full, and the power fails during the second. The
-    file must always reopen with all its data.
+    """Opening a storage file of an old format converts it. The test simulates a power failure before each fsync of that
+    conversion. In further runs, a conversion is killed or finds the disk full, is started again, and then loses power.
+    The file must always reopen with all its data.
     """
     caplog.set_level(logging.ERROR)
     size, chance = INLINE_BYTES + 1, random.Random(format)

@@ -8,8 +8,9 @@ from pyraft.host.base.apply_queue import ApplyQueue
 
 
 def test_group_that_leaves_its_turn_to_apply_unused_does_not_block_other_groups() -> None:
-    """The Raft groups of a host take turns to apply entries. A group may leave its turn unused because it is closed, a
-    thread holds its state machine, or it has no work left. The groups behind it must still get their turns.
+    """The Raft groups of a host queue up and take turns to apply entries. A group may apply nothing in its turn,
+    because it is closed, a thread holds its state machine, or it has no work left. Here three groups queue up, and none
+    uses its turn. Each must still get a turn, in order.
     """
     queue, resumed = ApplyQueue(), []
     groups = [partial(resumed.append, number) for number in range(3)]

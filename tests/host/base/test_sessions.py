@@ -174,9 +174,9 @@ def test_reply_byte_limit_evicts_the_least_recently_used_sessions_first() -> Non
 
 
 def test_client_registrations_at_one_index_with_different_nonces_get_different_sessions() -> None:
-    """A cluster restored from a backup lacks the latest client sessions, and uses their log indexes again. If a
-    session's id depended on its index alone, a new client could get an earlier client's id, and they would get each
-    other's replies.
+    """A client gets its session id by registering through a log entry. A cluster restored from a backup reuses log
+    indexes, so an old and a new client can register at the same index. If they shared a session id, they would get each
+    other's replies. Two registrations at one index must therefore get different ids if their nonces differ.
     """
     numbers = set()
     for nonce in (1, 2):

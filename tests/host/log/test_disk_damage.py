@@ -225,9 +225,9 @@ def test_a_damaged_directory_is_refused(tmp_path: Path, file: str, problem: str,
 def test_one_intact_slot_of_the_mark_file_suffices_to_open_the_log_and_detect_lost_writes(
     tmp_path: Path, crashed: Path, torn: int
 ) -> None:
-    """To detect lost writes, a log records its number of acknowledged transactions in the file `raft.mark`, which has
-    two slots. With either slot corrupted, a complete log must still open, and one that lost writes must still be
-    refused.
+    """A Raft log counts its acknowledged transactions, so that it can detect lost writes when it opens. It keeps that
+    count in two places of the file `raft.mark`, and the test corrupts one of them. A complete log must still open, and
+    a log that has lost writes must still be refused.
     """
     whole = killed(crashed, tmp_path / "whole")
     cut_short = killed(crashed, tmp_path / "cut")

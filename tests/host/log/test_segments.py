@@ -357,9 +357,9 @@ def test_reading_entries_damaged_while_the_log_is_open_raises_log_error(node: Pa
 
 @pytest.mark.usefixtures("short")
 def test_log_that_lost_the_segment_that_overwrote_conflicting_entries_is_refused(tmp_path: Path) -> None:
-    """A new leader's entries, in one segment file, replace an old leader's entries at the same indexes in an earlier
-    file. If the newer file is lost, the log shows no gap, but opening it must fail, or the replaced entries would
-    return.
+    """A log stores entries 1 to 9 in one segment file. A new leader overwrites entries 4 to 9, and its entries go to a
+    second file. That file is then lost. The first file still has an entry for every index, so the log looks complete.
+    Opening it must fail all the same, or the overwritten entries would return.
     """
     place = SegmentsPlace(tmp_path)
     writes = [Write(1, entries(1, 9), HardState(1, 0, 3)), Write(1, entries(4, 9, term=2), HardState(2, 0, 9))]
@@ -450,8 +450,8 @@ def test_stale_records_in_a_reused_segment_file_are_ignored(tmp_path: Path) -> N
 def test_a_crash_while_switching_to_a_new_segment_loses_no_data(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_named: bool
 ) -> None:
-    """A log is interrupted after it has prepared its next segment file, possibly by reusing an old file, but before its
-    first commit to that file. It must reopen with unchanged contents.
+    """A Raft log is stored as a series of segment files. It prepares its next file, possibly by reusing an old one. It
+    is interrupted before it stores any entry there. It must reopen with unchanged contents.
     """
     place = SegmentsPlace(tmp_path / "node")
     log = place.open()

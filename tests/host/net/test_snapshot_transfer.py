@@ -263,8 +263,9 @@ def test_a_newer_snapshot_replaces_an_incoming_transfer() -> None:
 
 @pytest.mark.slow
 def test_a_second_offer_of_a_snapshot_waits_while_the_first_is_being_finalized() -> None:
-    """A node is moving a fully received snapshot into place when another peer offers the same snapshot. The second
-    transfer has to wait, or it would write into the files that are being moved.
+    """A node has received a whole snapshot and is moving its files to their final directory. Meanwhile another peer
+    starts to send the same snapshot, which would write into those files. The second transfer must wait until the move
+    ends, and then succeed without sending any data.
     """
 
     async def test() -> None:
@@ -394,8 +395,8 @@ def test_node_asked_for_a_snapshot_sends_its_manifest_and_then_the_requested_blo
 
 @pytest.mark.long
 def test_snapshot_fetches_and_a_send_to_the_same_peer_all_complete_concurrently() -> None:
-    """A node may need snapshots for many groups whose state it has lost, while it leads another group whose follower
-    needs one. Transfers in both directions between two nodes must therefore work at the same time.
+    """A node is sending a snapshot of one Raft group to a peer. Meanwhile it fetches snapshots of seven other groups
+    from that peer, as it would after losing their state. All eight transfers must succeed.
     """
 
     async def test() -> None:
@@ -431,8 +432,9 @@ def test_a_snapshot_offer_may_take_longer_than_the_handshake_timeout() -> None:
 
 @pytest.mark.slow
 def test_fetch_snapshot_keeps_waiting_while_the_peer_prepares_the_snapshot() -> None:
-    """A node asks a peer for a snapshot, and the peer takes long to write it. If the node timed out and asked again,
-    the peer would find its snapshot outdated and start over each time.
+    """A node asks a peer for a snapshot, and the peer needs longer than the transfer timeout to write one. If the node
+    gave up and asked again, that snapshot would be outdated by then, and the peer would start over each time. The node
+    must ask only once, and wait until the snapshot arrives.
     """
 
     async def test() -> None:

@@ -109,8 +109,9 @@ def test_a_node_that_presents_the_certificate_of_another_node_is_refused(
 
 
 def test_certificate_names_remain_available_after_the_peer_disconnects(tmp_path: Path, authority: trustme.CA) -> None:
-    """A node may read a peer's handshake message only after the peer has disconnected. It checks that message against
-    the names in the peer's TLS certificate, so those names must outlast the connection.
+    """A node checks each peer's handshake message against the names in that peer's TLS certificate. A peer may
+    disconnect before the node gets to this check. The names must therefore still be available after a connection has
+    ended.
     """
 
     async def test() -> None:

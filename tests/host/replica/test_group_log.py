@@ -129,9 +129,10 @@ def test_a_failed_write_is_reported_and_never_marked_finished() -> None:
 
 
 def test_leader_that_crashes_after_demoting_the_only_other_voter_is_elected_again() -> None:
-    """A leader demotes the only other voter to a learner, and crashes with entries that are not on its disk yet. It
-    must not have sent those entries: after a restart in the old configuration it needs the vote of the demoted node,
-    which would refuse because of its longer log, and could not be elected itself.
+    """A leader demotes the only other voter to a learner, and then its disk hangs. It accepts more proposals, crashes,
+    and restarts with both nodes as voters again. Had it sent its unsaved entries, the other node would have the longer
+    log and refuse to vote for it. That node is a learner in its own view, so nobody could be elected. The leader must
+    therefore hold those entries back, and the group must serve again after the restart.
     """
 
     async def scenario() -> None:

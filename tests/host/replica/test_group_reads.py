@@ -355,8 +355,9 @@ def test_a_leader_reads_without_a_round_trip_until_its_lease_expires() -> None:
 @pytest.mark.parametrize("asks", ["itself", "a follower"])
 @pytest.mark.parametrize("has_write_in_flight", [False, True])
 def test_a_leader_paused_beyond_its_lease_serves_no_lease_read(asks: str, has_write_in_flight: bool) -> None:
-    """A leader is paused while another node is elected and commits a write. Leases are counted in ticks, so the old
-    leader must process all the ticks that it missed before it serves a read, or the read would be stale.
+    """A leader that serves reads under a lease is paused. Another node is elected and commits a write. The old leader
+    then gets a read before it has processed the clock ticks that it missed. Its lease is counted in ticks, and so still
+    looks valid. It must not answer from its stale state.
     """
 
     async def scenario() -> None:
@@ -395,8 +396,10 @@ def test_a_leader_paused_beyond_its_lease_serves_no_lease_read(asks: str, has_wr
 @pytest.mark.slow
 @pytest.mark.parametrize("keeps", ["lease_reads", "promise_lease"])
 def test_a_paused_follower_still_withholds_its_vote_for_the_whole_lease(keeps: str) -> None:
-    """A leader's lease relies on followers not voting for some ticks after they last heard from it. A follower that was
-    paused must not count its missed ticks toward that time, because they were due before it last heard from the leader.
+    """A leader's lease is safe only if followers do not vote for some ticks after they last heard from it. Here a
+    follower's ticks are delayed while it still hears from its leader. The leader is then cut off, the follower gets
+    nine overdue ticks at once, and a third node campaigns. Those ticks stand for time before the leader's last message.
+    The follower must not count them, and must withhold its vote until the lease has ended.
     """
 
     async def scenario() -> None:
@@ -448,9 +451,9 @@ def test_a_late_tick_does_not_extend_the_lease() -> None:
 
 
 def test_late_ticks_do_not_speed_up_a_followers_lease_clock() -> None:
-    """A follower protects its leader's lease by not voting for a number of ticks. A late tick is followed almost at
-    once by the next, so without a correction ten ticks could pass in little more than the time of eight, and the
-    follower would vote too early.
+    """A follower protects its leader's lease by not voting for a number of clock ticks. Here one tick comes very late,
+    and the next ones come closer together until they are on schedule again. Counting each at once would let the
+    follower vote too early. Its tick count must stay within a quarter of a tick of the time that has really passed.
     """
 
     class Follower:

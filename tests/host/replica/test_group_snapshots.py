@@ -120,8 +120,9 @@ def test_a_snapshot_offer_with_a_stale_term_or_index_is_refused() -> None:
 
 
 def test_a_repeated_offer_of_an_installed_snapshot_is_answered_with_msg_app_resp() -> None:
-    """A leader offers a snapshot that its follower has already installed. The follower must report its index as well as
-    refuse, because the leader of an idle group will never have a newer snapshot to offer.
+    """A follower installs a snapshot, and its leader then offers the same snapshot again. A mere refusal would leave
+    the leader stuck, because an idle group never has a newer snapshot to offer. The follower must refuse, and also send
+    a `MsgAppResp` that tells the leader which index it has reached.
     """
 
     async def scenario() -> None:
@@ -186,8 +187,10 @@ def test_a_follower_prunes_received_snapshots_to_keep_snapshots() -> None:
 
 
 def test_save_is_not_called_during_a_snapshot_install() -> None:
-    """A durable state machine's `save` commits its state together with the applied index. Called while a snapshot is
-    being installed, it would store the old index with the new state, or fail halfway.
+    """A follower is installing a snapshot into an on-disk state machine when its group is closed. Closing normally
+    calls the state machine's `save`, which stores the state together with the applied index. During an install, that
+    would store the old index with the new state, or fail halfway. Closing must wait for the install, and must not call
+    `save`.
     """
 
     async def scenario() -> None:
@@ -287,9 +290,10 @@ def test_disk_space_reserved_for_a_received_snapshot_is_released_if_raft_ignores
 
 @pytest.mark.slow
 def test_a_followers_first_proposal_completes_while_it_catches_up_by_snapshots():
-    """A node registers a session through the log before its first proposal. A lagging follower may receive that
-    registration only inside a snapshot, and must accept it there: each retry would add an entry, and so make one more
-    snapshot necessary.
+    """Before its first proposal, a node registers a session by means of a log entry. Here the node is a lagging
+    follower, and its leader compacts the log after every entry. The follower therefore never sees its registration as
+    an entry, but only inside a snapshot. Registering again would only add an entry and require another snapshot. The
+    follower must use the session from the snapshot, and complete its proposal.
     """
 
     async def scenario():

@@ -143,8 +143,9 @@ def test_a_failed_save_stops_the_host_before_more_is_applied(tmp_path: Path) -> 
 
 @pytest.mark.slow
 def test_a_failed_save_during_a_backup_stops_the_host_and_loses_no_write(tmp_path: Path) -> None:
-    """A state machine's `save` fails during a backup, and SQLite rolls back the requests applied since the last save.
-    The node must stop, because a later save would succeed and record those requests as applied.
+    """A node applies a write to an SQLite state machine, and a backup then makes it save that state. The save fails,
+    and SQLite rolls the write back. If the node kept running, its next save would record the lost write as applied. The
+    node must stop, and must have the write again after a restart.
     """
 
     async def scenario() -> None:
@@ -218,8 +219,9 @@ class AtOnce:
 
 
 def test_an_answered_caller_reads_the_state_before_the_next_save_starts(tmp_path: Path) -> None:
-    """A caller that has just got its reply may query the state machine's SQLite database next. It must get to run
-    before a save begins, because a query during a save blocks the event loop until the save ends.
+    """A proposal is answered just as its node is about to save an SQLite state machine to disk. The proposal's caller
+    may query that database next. A query during a save would block the event loop until the save ends. The caller must
+    therefore get to run before the save begins.
     """
 
     async def scenario() -> None:

@@ -86,8 +86,9 @@ def test_a_damaged_legacy_inline_snapshot_is_refused(data: bytes, problem: str) 
     ],
 )
 def test_a_fetched_snapshot_raises_the_stored_term_but_never_lowers_it(before: HardState, after: HardState) -> None:
-    """A node that fetches a snapshot from a later term must adopt that term. Otherwise it could become a second leader
-    of that term, with the votes of members that joined during the term and so have not voted in it.
+    """A node fetches a snapshot of term 6 from a peer. If the node stayed in term 5, it could campaign for term 6,
+    which already had a leader. Members that joined during term 6 have not voted in it, and could elect the node as a
+    second leader. A node in term 5 must therefore move to term 6, while a node in term 9 must keep its term and vote.
     """
     log, store = MemoryLog(cluster="c", cluster_id="id", node=1), SnapshotStore()
     entries = [Entry(term=5, index=index) for index in range(1, 5)]

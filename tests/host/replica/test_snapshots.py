@@ -226,8 +226,9 @@ class Watched:
 
 
 def test_scanning_a_long_log_for_compaction_yields_to_the_event_loop() -> None:
-    """After a snapshot, a leader scans its log to decide how many entries to keep for a slow follower. With 10,000 such
-    entries, it must read them in parts, so that the event loop is not blocked.
+    """A leader takes a snapshot while a slow follower still needs 10,000 older entries. The leader reads those entries
+    to decide how many of them to keep. One large read would block the event loop, so it must read at most 2,048 entries
+    at a time.
     """
 
     async def scenario() -> None:
@@ -258,8 +259,8 @@ class WatchedDisk(FakeDisk):
 
 
 def test_the_disk_log_is_compacted_only_after_the_core_has_the_covering_snapshot() -> None:
-    """A leader may read old entries from disk for a lagging follower. Before those entries are deleted, its Raft core
-    must know of a snapshot that it can send instead.
+    """A node takes a snapshot, and then deletes the covered entries from its disk. A lagging follower may need those
+    entries at any moment. The snapshot must therefore be available for sending before they are deleted.
     """
 
     async def scenario() -> None:
@@ -393,8 +394,8 @@ def test_closing_aborts_a_running_snapshot_write_and_removes_its_files() -> None
 
 
 def test_snapshot_files_made_for_a_peer_survive_a_cleanup_before_they_are_opened() -> None:
-    """A node writes snapshot files to send to a peer. Before it opens them, a newer snapshot triggers a cleanup of
-    older ones, which must spare those files.
+    """A node writes a snapshot at index 10 to send to a peer. Before it opens that snapshot for sending, it takes
+    another at index 15 and cleans up older ones. The snapshot at index 10 must still open.
     """
 
     async def scenario() -> None:

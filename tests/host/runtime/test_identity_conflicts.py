@@ -75,8 +75,9 @@ def test_majority_restarted_with_empty_data_directories_refuses_to_serve(
 
 
 def test_wiped_majority_stops_serving_when_a_node_with_the_old_data_returns() -> None:
-    """Two of three nodes restart with empty disks while the third is down, so they cannot tell that their cluster is
-    not new, and serve. They must stop when the third returns with the old data, and resume once it is wiped too.
+    """One of three nodes is down, and the other two restart with empty disks. To those two the cluster looks new, so
+    they accept writes. The third node then returns with the old data, and the two must stop serving. Once the third is
+    wiped too, the cluster must serve again.
     """
 
     async def scenario(hosts: Hosts) -> None:
@@ -130,8 +131,9 @@ def test_directory_of_an_earlier_cluster_does_not_stop_the_current_cluster() -> 
 
 
 def test_wiped_initial_member_stops_serving_when_refused_by_a_member_that_joined_later() -> None:
-    """Two of a cluster's original members restart with empty disks, and so know nothing of a member that was added
-    later. When that member refuses an emptied node, the node must stop serving all the same.
+    """A cluster starts with nodes 1, 2 and 3, and node 4 later replaces node 3. Nodes 1 and 2 then restart with empty
+    disks, and so forget that node 4 is a member. Node 4 sees that node 1 has a different data directory, and refuses
+    its connection. Node 1 must stop serving, although that refusal comes from a node that it does not know.
     """
 
     async def scenario(hosts: Hosts) -> None:

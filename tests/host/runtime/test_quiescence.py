@@ -150,8 +150,9 @@ def test_quiescent_followers_replace_a_leader_that_closes_the_group(tmp_path: Pa
 
 @pytest.mark.slow
 def test_followers_replace_a_leader_that_closes_the_group_while_quiescing(tmp_path: Path) -> None:
-    """An idle leader asks its followers to stop their election timers, and closes the group before their
-    acknowledgements arrive. The followers have already stopped their timers, but must still elect a new leader.
+    """The leader of an idle group wants to pause its heartbeats, so it asks its followers to stop their election
+    timers. They stop them and send acknowledgements. The leader shuts down its replica before it has handled those
+    acknowledgements. The followers must still elect a new leader.
     """
 
     async def scenario() -> None:

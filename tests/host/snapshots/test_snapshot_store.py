@@ -193,8 +193,9 @@ def test_crash_at_any_step_leaves_the_new_snapshot_complete_or_absent() -> None:
 
 
 def test_power_loss_while_rewriting_a_snapshot_leaves_it_readable() -> None:
-    """A restarted node may reach the same state at the same index, and so rewrite the very snapshot that its log
-    depends on. A power failure at any step of that rewrite must leave the snapshot readable.
+    """A node writes a snapshot and compacts its log. After a restart it may take an identical snapshot, which is
+    written over the first. The test cuts the power at each step of that second write. The snapshot must stay readable
+    every time.
     """
     for steps in range(100):
         files = VirtualFiles()
