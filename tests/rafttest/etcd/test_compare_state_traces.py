@@ -70,8 +70,9 @@ class Recorder(StateTraceWriter):
 
 
 def test_state_trace_has_one_line_per_event_and_keeps_its_order_when_sorted(tmp_path: Path) -> None:
-    """A state trace is a file of Raft events, one per line. etcd raft's validator sorts such a file by the text after
-    each line's second colon, so that sort must not reorder the events.
+    """pyraft can write its Raft events to a file, one JSON line each, for etcd raft's trace validator. That validator
+    first sorts the lines by the text after their second colon. The events must still be in their original order after
+    such a sort.
     """
     path = tmp_path / "run.ndjson"
     with path.open("w", encoding="utf-8") as stream:

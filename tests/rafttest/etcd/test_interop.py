@@ -400,8 +400,9 @@ def test_checker_reports_each_invalid_history_under_the_expected_invariant(
 
 
 def test_checker_allows_an_old_leader_to_lack_entries_committed_in_a_later_term() -> None:
-    """Node 2 is elected in term 2, but writes its first entry only after another entry was committed in term 3. Leader
-    Completeness binds only leaders of later terms, so this history is legal.
+    """Node 2 is elected in term 2. Node 1 then commits an entry in term 3. Node 2 still leads in term 2, and writes a
+    different entry at the same index. Leader Completeness binds only leaders of later terms, so the invariant checker
+    must accept this history.
     """
     made = checker()
     made.check(2, Answer(term=2, role=LEADER))

@@ -317,8 +317,9 @@ def test_pyraft_leader_refuses_the_removal_of_all_voters_and_keeps_committing(pr
 
 @pytest.mark.parametrize("libraries", ["pgg", "gpp"])
 def test_follower_refuses_the_read_response_of_a_removed_leader(process: GoProcess, libraries: str) -> None:
-    """With `step_down_on_removal` off, a leader that removes itself keeps leading. Followers in both pyraft and etcd
-    raft refuse responses from a non-member, so their reads go unanswered. This is why the option should be on.
+    """With `step_down_on_removal` off, a leader removes itself from its group and keeps leading. A follower then
+    forwards a read to it. The response comes from a non-member, so the follower must refuse it, in pyraft as in etcd
+    raft. The read goes unanswered, which is why the option should be on.
     """
     group = Three(process, libraries, dict.fromkeys((1, 2, 3), replace(SETTINGS, step_down_on_removal=False)))
     group.elect(1)

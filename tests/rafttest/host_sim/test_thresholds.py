@@ -60,8 +60,9 @@ def test_lowered_thresholds_are_restored_after_an_exception():
 
 @pytest.mark.checkout
 def test_thresholds_in_compiled_modules_are_not_declared_final():
-    """The simulator lowers some size constants of the library at run time. The compiled build inlines `Final`
-    constants, so it would ignore the lowered values and run a seed differently from the interpreted build.
+    """The simulator lowers some of pyraft's size constants at run time. When pyraft is compiled to C, constants
+    declared `Final` are inlined, so lowering them has no effect. One seed would then run differently in compiled and
+    interpreted builds. These constants must therefore not be `Final`.
     """
     compiled = set(runpy.run_path(str(ROOT / "setup.py"))["HOST_MODULES"])
     for one in THRESHOLDS:

@@ -444,8 +444,9 @@ def test_calls_with_invalid_arguments_are_recorded_as_notes_and_replay_still_mat
 
 
 def test_unencodable_message_begins_a_new_segment(tmp_path: Path) -> None:
-    """A message that is nested too deeply to encode cannot be recorded, yet it changes the node, which counts it as
-    refused. The recorder must therefore begin a new segment file, so that a replay still ends in the node's state.
+    """A node records its inputs to a file for later replay. It receives a message that is nested too deeply to be
+    recorded. It refuses the message and counts the refusal, so its state changes without a record. It must begin a new
+    file from its current state, so that a replay still ends in the same state as the node.
     """
     alone = Alone(tmp_path)
     alone.lead()

@@ -278,8 +278,9 @@ def test_damage_in_the_middle_raises_with_the_offset_of_the_record(scenario: Pat
 
 
 def test_damaged_length_of_a_large_record_is_not_taken_for_a_torn_tail(tmp_path: Path) -> None:
-    """A corrupt length field in the middle of a recording hides where the next record begins, so it resembles a write
-    torn at the end of the file. The parser must find the marker of a later write, and report damage.
+    """A node records its inputs to a file, and the length field of a large record in the middle is then corrupted. The
+    parser can no longer tell where the next record begins, so the file looks as if a crash had torn its last write. The
+    parser must notice that later writes follow, and report the file as damaged.
     """
     alone = Alone(tmp_path)
     alone.lead()

@@ -126,9 +126,9 @@ def test_fdatasync_of_an_in_place_overwrite_persists_no_directory_entries() -> N
 
 @pytest.mark.parametrize("has_journal", [False, True])
 def test_crash_state_that_keeps_all_pending_changes_equals_the_page_cache(has_journal: bool) -> None:
-    """The disk model must track every file change as either durable or pending. An untracked change would be lost in
-    every simulated crash, and never torn. So a crash that keeps all pending changes must leave exactly what was
-    written.
+    """A simulated disk tracks each file change as synced or unsynced, and a crash keeps some of the unsynced ones. A
+    change that it failed to track would always be lost, and never tested as a torn write. This test makes random
+    changes, and simulates a crash that keeps all unsynced ones. The files must then hold exactly what was written.
     """
     for seed in range(20):
         chance, disk = Random(seed), Disk("/root", has_journal, numbers={100: 0})

@@ -39,8 +39,9 @@ def test_ending_the_loop_runs_cleanup_despite_task_groups_and_awaits_in_finally_
 
 @pytest.mark.long
 def test_process_killed_in_compiled_code_leaves_no_exception_in_the_thread(monkeypatch):
-    """A simulated process is killed while it receives a snapshot, in code that awaits in a `finally` block and that is
-    compiled in an installed pyraft. Unwinding that code must not leave `sys.exception()` set for the caller.
+    """A simulated process is killed while it receives a snapshot. The simulator then unwinds the receiving coroutine,
+    which awaits in a `finally` block and is compiled to C in an installed pyraft. When the simulation returns, its
+    caller must find no leftover exception in `sys.exception()`.
     """
     write_block, killed = Transfers._write_block, []
 

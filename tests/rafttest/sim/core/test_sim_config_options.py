@@ -100,8 +100,9 @@ def test_no_invariant_is_waived_when_all_safety_options_are_on() -> None:
 
 
 def test_violation_due_to_a_disabled_safety_option_is_counted_without_failing_the_run() -> None:
-    """With `persist_before_vote_request` off, a candidate sends MsgVote before its own vote is durable. The simulator
-    expects that violation when the option is off, so it must count it and let the run pass.
+    """A simulation runs with `persist_before_vote_request` off, so candidates send MsgVote before their own vote is
+    durable. That breaks one of the simulator's invariants, but is a known effect of turning the option off. The
+    simulator must count the violation and let the run pass.
     """
     options = next(o for o in DRAWN if o.is_asynchronous and o.voters >= 3 and not o.lease_reads and not o.scenario)
     result = run(options.seed, options=replace(options, knob_off="persist_before_vote_request"))

@@ -65,9 +65,10 @@ def test_commit_quorum_check_uses_the_old_configuration_without_a_matching_snaps
 
 
 def test_pending_snapshot_on_a_follower_with_a_longer_log_is_no_commit_quorum_violation() -> None:
-    """Node 1 is isolated with uncommitted entries while nodes 4 and 5 join and node 3 is removed. It then receives a
-    snapshot that ends in the middle of its log. Nodes 1 and 3 lack committed entries, but they are a quorum only in
-    node 1's outdated configuration, so the invariant checker must report nothing.
+    """Node 1 of voters 1, 2 and 3 is isolated with many uncommitted entries. The others add nodes 4 and 5, and then
+    remove node 3, so nodes 1 and 3 both miss committed entries. Node 1 receives a snapshot with the new membership, but
+    has not installed it yet. Nodes 1 and 3 are a quorum only in the old membership. The check that every quorum holds
+    all committed entries must therefore pass.
     """
     s = DirectedSchedule(3, spares=2, **plain())
     s.elect(1)
@@ -158,9 +159,9 @@ def test_delayed_timeout_now_causes_no_false_read_liveness_violation(moments: in
 def test_delayed_timeout_now_violates_read_liveness_if_the_simulator_does_not_wait_it_out(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A delayed MsgTimeoutNow can change the leader after fault injection has ended, so the simulator waits for such
-    messages before it checks that reads are answered. With that wait removed the check must fail, which shows that the
-    wait is needed.
+    """A simulation ends by stopping all faults and checking that reads are answered. A MsgTimeoutNow that is still in
+    flight could change the leader during that check, so the simulator first waits for such messages. This test removes
+    the wait and delays a MsgTimeoutNow. The check must fail, which shows that the wait is needed.
     """
     monkeypatch.setattr(liveness_phase.LivenessPhase, "_end_old_transfers", lambda self: None)
     violation = run(1, options=quiet(), observer=LateInvitation(1120)).violation

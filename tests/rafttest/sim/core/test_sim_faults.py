@@ -422,8 +422,9 @@ def test_ending_the_faults_restarts_a_running_node_only_if_its_disk_has_failed()
     ],
 )
 def test_liveness_check_allows_a_longer_but_bounded_election_if_only_one_node_can_win(timeouts: int, law: str) -> None:
-    """Of two voters without pre-vote, only the one with the longer log can win, and the other can delay it by raising
-    the term again and again. The simulator must tolerate such a delay for 30 election timeouts, but not for 300.
+    """Two voters without pre-vote need a leader, and only the one with the longer log can win. The other keeps
+    campaigning, which raises the term and delays the election. The simulator's liveness check must pass if this lasts
+    30 election timeouts, and fail if it lasts 300.
     """
     sim = cluster(quiet(voters=2, pre_vote=False, check_quorum=False))
     workload = Workload(sim)

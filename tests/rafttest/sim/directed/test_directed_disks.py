@@ -94,8 +94,9 @@ def test_follower_restored_from_a_backup_reports_log_loss_and_commits_no_stale_e
 
 
 def test_restored_backup_with_a_stale_log_of_equal_length_violates_commit_safety() -> None:
-    """A follower acknowledges entry 4, and is then restored from a backup that has a different entry 4, which it goes
-    on to commit. Raft cannot detect this, which is why a node ID must never be reused with another log.
+    """A follower acknowledges entry 4, and is then restored from a backup that has a different entry 4. The leader's
+    next heartbeat makes it commit that wrong entry. Raft cannot detect this, which is why a node ID must never be
+    reused with another log. The simulator's invariant checker must report the violation.
     """
     s = DirectedSchedule(3)
     s.elect(1)
@@ -114,8 +115,9 @@ def test_restored_backup_with_a_stale_log_of_equal_length_violates_commit_safety
 
 
 def test_misdelivered_heartbeat_does_not_advance_the_commit_index_of_a_lagging_follower() -> None:
-    """A heartbeat meant for an up-to-date follower reaches a lagging one, whose log ends before the heartbeat's commit
-    index. The lagging follower must not advance its commit index, even if the heartbeat is readdressed to it.
+    """A heartbeat for an up-to-date follower is delivered to a lagging one, whose log ends before the heartbeat's
+    commit index. A second copy follows, with the lagging follower's own ID as its recipient. Neither copy may advance
+    that follower's commit index.
     """
     s = DirectedSchedule(3)
     s.elect(1)

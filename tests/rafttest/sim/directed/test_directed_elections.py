@@ -118,9 +118,10 @@ def test_restarted_candidate_stays_follower_when_a_vote_from_before_its_crash_ar
 def test_persist_before_vote_request_prevents_election_with_a_log_lost_in_a_crash(
     hold: bool, forgives: list[str], law: str
 ) -> None:
-    """With asynchronous writes, etcd raft sends MsgVote before term and vote are durable. A node can then request votes
-    while it is still writing a committed entry, lose the entry in a crash, and campaign again in the same term. A vote
-    for its first request would elect it without the entry, which `persist_before_vote_request` prevents.
+    """A node campaigns while it is still writing a committed entry to disk. If it sends MsgVote at once, as etcd raft
+    does, a peer grants a vote for a log with that entry. The node then crashes, loses both the entry and its new term,
+    and campaigns for the same term again. The earlier vote arrives and elects it without the entry.
+    `persist_before_vote_request` must prevent this by holding MsgVote back until term and vote are durable.
     """
     own: dict[int, Knobs] = {1: {"persist_before_vote_request": hold}}
     s = DirectedSchedule(3, forgives=forgives, own=own, **plain(async_storage_writes=True))

@@ -66,9 +66,9 @@ def test_joint_change_is_completed_or_dropped_wherever_the_leader_crashes(steps:
 
 
 def test_new_leader_auto_leaves_a_joint_configuration_that_it_applied_as_follower() -> None:
-    """A leader normally proposes to leave a joint configuration when it applies the entry that began it. Here the
-    leader crashes first, and its successor has already applied that entry as a follower. The successor must still leave
-    the joint configuration.
+    """A leader commits an entry that begins a joint configuration, and crashes before it replicates an entry to leave
+    it. A follower applies the first entry, and is elected afterwards. Leaders normally propose to leave at the moment
+    when they apply that entry, which for this leader has passed. It must leave the joint configuration all the same.
     """
     s = DirectedSchedule(3, spares=1)
     s.elect(1)
@@ -115,8 +115,9 @@ def test_leader_appends_only_one_entry_to_leave_a_joint_configuration() -> None:
 
 
 def test_sole_voter_can_be_reelected_during_its_own_demotion_and_complete_it() -> None:
-    """A sole voter is swapping roles with a learner, and loses its leadership in the joint configuration. It is the
-    only outgoing voter, so it can be re-elected only if its own vote still counts for the outgoing majority.
+    """Node 1, the only voter, enters a joint configuration to swap roles with a learner. A partition makes it step
+    down, and then heals. A new leader needs a majority of the outgoing voters, which is node 1 alone. Its vote must
+    therefore still count, so that it can be re-elected and finish the swap.
     """
     s = DirectedSchedule(1, learners=1)
     s.elect(1)
@@ -161,9 +162,10 @@ TRANSFERS_IN_VAIN: dict[str, Callable[[DirectedSchedule], object]] = {
 def test_idle_leader_retries_auto_leave_after_a_failed_leadership_transfer(
     end: str, on: bool, asynchronous: bool
 ) -> None:
-    """A leader enters a joint configuration during a leadership transfer, which blocks its automatic proposal to leave.
-    The transfer fails, and no write follows that would trigger another attempt. With `retry_auto_leave` on, the leader
-    must retry by itself.
+    """A leader enters a joint configuration while it is transferring its leadership. Proposals are dropped during a
+    transfer, including its automatic proposal to leave the joint configuration. The transfer then fails, and no write
+    follows that would trigger another attempt. With `retry_auto_leave` on, the leader must propose to leave again by
+    itself.
     """
     s = DirectedSchedule(3, async_storage_writes=asynchronous, retry_auto_leave=on)
     s.elect(1)
@@ -239,9 +241,9 @@ def test_invalid_conf_change_committed_by_a_non_validating_leader_has_no_effect(
 
 @pytest.mark.parametrize("old_form", [False, True], ids=["v2", "v1"])
 def test_node_with_unapplied_conf_changes_refuses_to_campaign_even_on_timeout_now(old_form: bool) -> None:
-    """Nodes 2 and 3 have committed but not applied the additions of nodes 4 and 5. They are a majority of the old
-    configuration, while nodes 1, 4 and 5 are a majority of the new one. If node 2 campaigned, two disjoint majorities
-    could each have a leader.
+    """Leader 1 of voters 1, 2 and 3 adds nodes 4 and 5. Nodes 2 and 3 commit both changes, but do not apply them yet.
+    They are a majority of the old configuration, while nodes 1, 4 and 5 are a majority of the new one. Each majority
+    could have its own leader, so node 2 must refuse to campaign.
     """
     s = DirectedSchedule(3, spares=2, async_storage_writes=True)
     s.elect(1)
@@ -313,9 +315,10 @@ def test_checker_detects_a_snapshot_with_the_configuration_of_a_later_index() ->
 
 
 def test_apply_conf_change_returns_the_entrys_configuration_despite_a_pending_snapshot() -> None:
-    """A follower has two unapplied conf changes when it receives a snapshot that includes a third. `apply_conf_change`
-    must still return the configuration as of each entry, because the application stores that result in its own
-    snapshots and may restart from one.
+    """A follower has committed two conf changes, but has not applied them. It receives a snapshot that includes a
+    third, and only then applies the first two. An application stores the result of `apply_conf_change` in its own
+    snapshots, and may restart from one. Each call must therefore return the membership as of its own entry, and not
+    that of the received snapshot.
     """
     s = DirectedSchedule(3, spares=2, async_storage_writes=True)
     s.elect(1)
@@ -380,8 +383,8 @@ def test_leader_that_removed_itself_drops_proposals_and_can_be_replaced(steps_do
 
 @pytest.mark.parametrize("steps_down", [True, False], ids=["steps-down", "leads-on"])
 def test_write_that_finishes_after_the_leaders_removal_is_still_marked_stable(steps_down: bool) -> None:
-    """A leader applies its own removal while an asynchronous log write is in progress. When that write finishes, it no
-    longer counts towards a quorum, but the node must still mark the written entries as stable.
+    """A leader starts an asynchronous write of log entries. It applies its own removal from the group, and then the
+    write finishes. The node no longer counts towards a quorum, but it must still mark the written entries as stable.
     """
     s = DirectedSchedule(2, async_storage_writes=True, step_down_on_removal=steps_down)
     s.elect(1)

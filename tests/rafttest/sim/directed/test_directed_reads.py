@@ -150,9 +150,9 @@ def promised_and_then_of_a_later_term(s: DirectedSchedule, old: int, near: int, 
 
 @ON_OFF
 def test_follower_does_not_vote_during_a_lease_even_after_learning_a_higher_term(on: bool) -> None:
-    """During the leader's lease, a follower learns of a higher term from the rejection of an old pre-vote. It must
-    still withhold its vote, because the leader still serves lease reads. With `lease_outlives_term` off, as in etcd
-    raft, it votes and a stale read follows.
+    """A follower requests pre-votes, then hears from its leader again and grants it a lease. A late rejection of the
+    pre-vote raises the follower's term, and a candidate asks for its vote. The follower must not vote, because the old
+    leader still serves lease reads. With `lease_outlives_term` off, as in etcd raft, it votes and a stale read follows.
     """
     s, old, near, far = with_leases({"pre_vote": True, "lease_outlives_term": on})
     promised_and_then_of_a_later_term(s, old, near, far)
@@ -252,9 +252,10 @@ def test_heartbeat_responses_from_before_a_leader_change_confirm_no_read(back: b
 
 
 def test_read_in_a_joint_configuration_is_not_answered_without_a_majority_of_outgoing_voters() -> None:
-    """Voters 1, 4 and 5 are replacing 1, 2 and 3. Nodes 2 and 3 are cut off from leader 1 before they learn that the
-    change is committed, so they elect node 2 and commit more. If node 1 confirmed a read with the incoming voters
-    alone, the read would be stale.
+    """Leader 1 enters a joint configuration to replace voters 2 and 3 with 4 and 5. Nodes 2 and 3 are cut off before
+    they learn that the change is committed. As a majority of the old voters, they elect node 2 and commit a new entry.
+    Node 1 then gets a read, which only nodes 4 and 5 confirm. It must not answer, because the read would miss the new
+    entry.
     """
     s = DirectedSchedule(3, spares=2)
     s.elect(1)
@@ -284,8 +285,9 @@ def test_read_in_a_joint_configuration_is_not_answered_without_a_majority_of_out
 
 
 def test_duplicated_read_index_request_is_answered_once() -> None:
-    """Node 2 forwards a read to leader 1 and gets its answer. After node 2 has become leader, a duplicate of the
-    request reaches node 1, which forwards it back. Node 2 must drop it instead of answering the read twice.
+    """Follower 2 forwards a read request to leader 1 and gets its answer. Node 2 is then elected leader. A network
+    duplicate of the old request reaches node 1, which is now a follower and forwards it to node 2. Node 2 must drop
+    this request of its own, or the same read would be answered twice.
     """
     s = DirectedSchedule(3)
     s.elect(1)
@@ -377,9 +379,10 @@ def test_pending_read_is_answered_when_a_removal_makes_its_acknowledgements_a_qu
 
 @BOTH_WAYS
 def test_deposed_leader_does_not_answer_a_pending_read_after_committing_a_removal(asynchronous: bool) -> None:
-    """An isolated leader has been replaced without knowing it, and has a read pending. Delayed acknowledgements then
-    let it commit the removal of a node. It must still not answer the read, which no other voter has confirmed and which
-    would miss the new leader's write.
+    """Leader 1 replicates the removal of node 4, and is isolated before the acknowledgements arrive. The others elect
+    node 2 and commit a write. Node 1 still believes that it leads, and accepts a read. The delayed acknowledgements
+    then arrive, and it commits the removal. It must not answer the read, which no other voter has confirmed and which
+    would miss the write.
     """
     s = DirectedSchedule(4, async_storage_writes=asynchronous, check_quorum=False)
     s.elect(1)

@@ -71,9 +71,10 @@ def test_leader_does_not_commit_an_older_terms_entry_by_counting_replicas(asynch
 
 
 def test_empty_append_does_not_commit_a_followers_divergent_tail() -> None:
-    """A follower gets an empty append that matches its log just before some stale entries, with a commit index that
-    covers them. It must not commit those entries. A pyraft leader sends empty appends only to followers that it
-    believes up to date, but other implementations may differ.
+    """A follower's log ends in uncommitted entries of an old term. A new leader commits different entries at those
+    indexes. The follower then gets an empty MsgApp that matches its log just before the old entries and carries the new
+    commit index. A pyraft leader sends empty appends only to followers that it believes up to date, but other
+    implementations may differ. The follower must not commit its old entries.
     """
     s = DirectedSchedule(3, **plain())
     s.elect(3)
@@ -166,9 +167,10 @@ def test_snapshot_discards_a_followers_longer_conflicting_log(written: bool, asy
 
 
 def test_stale_storage_response_does_not_mark_a_replaced_and_restored_entry_stable() -> None:
-    """A follower with asynchronous writes receives entry "a", then another entry at the same index, then "a" again.
-    Only then does its storage confirm the first write of "a". The disk holds the other entry by now, so "a" must not be
-    applied yet.
+    """A follower writes entry "a" asynchronously, and its storage's confirmation is delayed. A new leader overwrites
+    "a" on the follower's disk with another entry. The first leader is re-elected, commits "a" and sends it again. The
+    old confirmation arrives before "a" is written a second time. The disk still holds the other entry, so the follower
+    must not apply "a" yet.
     """
     s = DirectedSchedule(5, **plain(async_storage_writes=True))
     s.elect(1)
@@ -296,9 +298,9 @@ def handed_out(s: DirectedSchedule, n: int) -> list[int]:
 
 
 def test_snapshot_that_covers_entries_being_applied_frees_their_apply_quota() -> None:
-    """`max_committed_size_per_ready` limits the bytes that a node may be applying at once. A follower is applying an
-    entry that uses up this quota when it receives a snapshot that covers the entry. The snapshot must free the quota,
-    and the entry's late apply response must not free it again.
+    """`max_committed_size_per_ready` limits the bytes that a node may be applying at once. A follower starts to apply
+    an entry that uses up this quota. It then installs a snapshot that covers the entry, which must free the quota. When
+    the application finally reports the entry as applied, the quota must not be freed a second time.
     """
     s = DirectedSchedule(3, async_storage_writes=True, max_committed_size_per_ready=40)
     s.elect(1)

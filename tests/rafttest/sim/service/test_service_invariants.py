@@ -530,9 +530,10 @@ def test_a_key_expires_in_time_after_all_members_have_restarted_on_a_slow_networ
 
 
 def test_waiting_for_a_quorum_does_not_lengthen_the_timeout_of_a_lease_clock_query():
-    """A starting node asks its peers to update the replicated clock by which keys expire, and gets no answer if they
-    have just started too. No key expires while it waits, so its timeout must follow from a normal round trip, and not
-    from one that an outage delayed.
+    """Keys expire by a clock that nodes advance through the Raft log. A starting node commits a request that its peers
+    advance this clock, and expires no key while it waits for them. Its timeout grows with the time that the request
+    took to commit. Here an outage delays that commit by 3 s, and no peer responds. The node must time a second, normal
+    commit, and use the short timeout that follows from it.
     """
     outage, round_trip = 3.0, 0.01
     delays = [outage, round_trip]
