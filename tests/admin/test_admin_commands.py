@@ -198,7 +198,7 @@ class Versioned(Notebook):
 
 
 @pytest.mark.slow
-def test_upgrade_is_refused_while_the_asked_node_itself_lacks_the_version(tmp_path):
+def test_upgrade_command_fails_while_the_node_that_receives_it_does_not_support_the_target_version(tmp_path):
     async def scenario():
         async with operated(tmp_path, size=2) as nodes:
             for id in (1, 2):

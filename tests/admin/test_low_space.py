@@ -123,7 +123,7 @@ def test_low_space_triggers_an_early_snapshot_only_if_it_fits_and_frees_enough(f
     play(scenario, 1)
 
 
-def test_an_early_snapshot_too_large_for_low_disk_space_is_abandoned_without_delaying_the_regular_one():
+def test_a_snapshot_triggered_by_low_space_is_abandoned_if_too_large_and_delays_no_regular_snapshot():
     async def scenario(hosts):
         blob = await start(hosts, 30, GroupOptions(catch_up_entries=0, snapshot_bytes=5 * MIB))
         blob.size = 8 * MIB

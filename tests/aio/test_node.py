@@ -324,7 +324,7 @@ def test_refused_reentrant_call_does_not_fail_a_waiting_proposal() -> None:
     run(scenario())
 
 
-def test_campaign_transfer_unreachable_and_forget_leader_reach_the_raw_node() -> None:
+def test_async_node_carries_out_campaign_transfer_leader_report_unreachable_and_forget_leader() -> None:
     async def scenario() -> None:
         async with group_of(3) as group:
             await group.elect(1)
@@ -344,7 +344,7 @@ def test_campaign_transfer_unreachable_and_forget_leader_reach_the_raw_node() ->
     run(scenario())
 
 
-def test_node_accepts_a_recording_node_in_place_of_the_raw_node(tmp_path: Path) -> None:
+def test_async_node_produces_a_ready_when_it_wraps_a_recording_node_instead_of_a_raw_node(tmp_path: Path) -> None:
     async def scenario() -> None:
         config = config_of(1)
         recorder = RecordingNode(config, tmp_path, clock=lambda: 0.0)

@@ -80,7 +80,9 @@ class TestAWorkload:
         bench.close()
 
     @pytest.mark.parametrize("name", sorted(looped.WORKLOADS))
-    def test_workload_has_the_same_traffic_and_digest_under_ready_loop(self, name: str) -> None:
+    def test_workload_has_the_same_traffic_and_digest_with_the_ready_loop_class_as_with_a_handwritten_loop(
+        self, name: str
+    ) -> None:
         done = []
         for workloads in (WORKLOADS, looped.WORKLOADS):
             bench = workloads[name]({**SMALL_SHAPES[name], "check": 1})
@@ -92,7 +94,7 @@ class TestAWorkload:
 
     @pytest.mark.parametrize("kind", [ClusterBench, looped.Cluster], ids=["by hand", "ReadyLoop"])
     @pytest.mark.parametrize("knob", ["batch_append", "skip_bcast_commit"])
-    def test_cluster_workload_verifies_with_batch_append_or_skip_bcast_commit(
+    def test_cluster_benchmark_passes_its_self_check_with_the_batch_append_or_skip_bcast_commit_option(
         self, kind: Callable[[Mapping[str, int]], Bench], knob: str
     ) -> None:
         bench = kind({**CLUSTER, knob: 1})
@@ -144,7 +146,7 @@ class TestTheProtocol:
         assert hello["compiled_driver"] is False
 
     @pytest.mark.long
-    def test_worker_counts_messages_separately_for_each_run(self) -> None:
+    def test_benchmark_worker_process_counts_raft_messages_separately_for_each_run(self) -> None:
         prepare = {"do": "prepare", "workload": "cluster", "shape": CLUSTER}
         prepared, first, second = ask(prepare, {"do": "run", "operations": 2}, {"do": "run", "operations": 4})
         assert prepared["messages"] == 12
@@ -254,7 +256,7 @@ class TestTheTable:
         assert cells[1][3] == "refused"
         assert cells[2][3] == "2.00"
 
-    def test_verdicts_mark_each_speed_target_as_kept_or_missed(self) -> None:
+    def test_benchmark_report_marks_each_speed_target_as_met_or_missed(self) -> None:
         results = [
             result("cluster", "n=1", {"C": 300.0, "I": 1200.0, "go37": 1000.0, "rs": 400.0}, nodes=1),
             result("cluster", "n=3", {"C": 600.0, "I": 900.0, "go37": 1000.0}, nodes=3),
@@ -274,7 +276,7 @@ class TestTheTable:
             "I: codec against raft_pb2, worst row": (6.0, True),
         }
 
-    def test_verdicts_mark_each_ready_loop_target_as_kept_or_missed(self) -> None:
+    def test_benchmark_report_marks_each_speed_target_of_the_ready_loop_class_as_met_or_missed(self) -> None:
         results = [
             result("cluster", "n=1", {"L": 200.0, "go37": 1000.0, "rs": 100.0}),
             result("cluster", "n=3", {"L": 800.0, "go37": 1000.0, "rs": 800.0}),
@@ -308,7 +310,7 @@ class TestTheCommand:
         monkeypatch.setattr(command, "build", lambda *_: made[:count])
 
     @pytest.mark.long
-    def test_full_run_is_written_to_the_published_results(self, results: Path) -> None:
+    def test_full_benchmark_run_saves_its_figures_in_the_published_results_file(self, results: Path) -> None:
         assert command.main([]) == 0
         assert json.loads((results / "last.json").read_text())["effort"]["rounds"] == command.FULL.rounds
 

@@ -33,7 +33,9 @@ def test_results_table_shows_each_figures_ratio_to_the_baseline_and_whether_its_
         (10, figures(terms=1), 1),
     ],
 )
-def test_a_missed_target_sets_the_exit_code(monkeypatch, tmp_path, mib, here, code):
+def test_benchmark_exits_with_1_if_it_misses_a_required_target_and_otherwise_with_0(
+    monkeypatch, tmp_path, mib, here, code
+):
     (tmp_path / "pyraft").mkdir()
     (tmp_path / "pyraft" / "__init__.py").touch()
     answers = iter([here, figures(7.5, 200)])

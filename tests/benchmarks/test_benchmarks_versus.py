@@ -74,14 +74,14 @@ def test_lower_figure_counts_as_better_in_a_row_that_measures_time():
     assert not Result(row, long, short).is_kept
 
 
-def test_loads_with_the_same_setup_share_a_cluster_and_failover_runs_last():
+def test_benchmark_workloads_with_equal_settings_share_a_cluster_and_the_failover_workload_runs_last():
     kill, p99 = Load("etcd", FAILOVER, 1, keys=9), Load("etcd", "p99", 0, keys=9, rate=2)
     put, get = Load("etcd", "put", 1), Load("etcd", "get", 1)
     by_default = replace(p99, default_snapshots=True)
     assert by_cluster([kill, by_default, put, p99, get]) == [[put, get], [p99, kill], [by_default]]
 
 
-def test_stall_adds_to_the_latency_of_every_write_scheduled_during_it():
+def test_fixed_rate_benchmark_counts_a_stall_in_the_latency_of_every_write_that_was_due_during_it():
     values = {}
     job = {"keys": 100, "value_bytes": 8, "rate": 1000, "warm_up_seconds": 0, "seconds": 0.05}
 
@@ -148,7 +148,7 @@ def test_command_refuses_a_filter_that_matches_nothing_or_a_baseline_that_is_no_
     assert complaint in capsys.readouterr().err
 
 
-def test_before_flag_alternates_two_checkouts_and_neither_judges_nor_stores_the_results(
+def test_benchmark_against_a_baseline_checkout_alternates_both_and_checks_no_target_and_saves_nothing(
     results, checkouts, tmp_path, monkeypatch, capsys
 ):
     (tmp_path / "pyraft").mkdir()
@@ -221,7 +221,7 @@ def test_profile_sums_sampled_stacks_into_shares_by_function_and_package():
 
 @pytest.mark.long
 @needs_nodes
-def test_profile_reports_time_in_the_host_and_syncs_per_write(checkouts, capsys):
+def test_profile_flag_prints_disk_syncs_per_write_and_the_share_of_time_spent_in_pyraft_host(checkouts, capsys):
     assert main(["--profile", "--match", "dragonboat: propose 16", "--seconds", "0.3"]) == 0
     shown = capsys.readouterr().out
     assert 0 < float(re.search(r"([\d.]+) syncs", shown)[1]) <= 3
@@ -304,7 +304,7 @@ def test_benchmark_triggers_no_snapshot_itself_when_measuring_default_snapshot_s
 
 @pytest.mark.long
 @needs_nodes
-def test_measure_fills_keys_then_runs_one_latency_job_then_a_failover_of_the_leader():
+def test_benchmark_preloads_keys_then_measures_all_percentiles_in_one_run_then_a_leader_failover():
     store, jobs = as_imported_here("raftexample"), []
 
     def client(place, job):

@@ -49,7 +49,7 @@ def test_published_core_rates_are_the_stored_medians_rounded_to_two_digits():
     assert [rate for rate in rates("I") + rates("P") if f" {rate}" not in README] == []
 
 
-def test_published_spread_of_the_core_is_the_widest_of_the_stored_samples():
+def test_documented_variation_between_core_benchmark_runs_equals_the_largest_in_the_stored_results():
     spread = max(max(one["samples"]) / min(one["samples"]) for row in CORE.values() for one in row.values())
     assert f"differ by up to {spread:.1f} times" in PERFORMANCE
 

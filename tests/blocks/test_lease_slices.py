@@ -3,7 +3,7 @@
 from pyraft.blocks import Leases
 
 
-def test_each_clock_step_schedules_a_bounded_number_of_new_leases_without_delaying_their_expiry():
+def test_a_burst_of_new_leases_is_processed_in_bounded_batches_without_delaying_their_expiry():
     leases = Leases(at_once=10)
     for number in range(25):
         leases.grant(str(number), 100)

@@ -80,7 +80,7 @@ def test_a_compiled_await_passes_on_a_cancellation_without_a_warning():
 
 
 @pytest.mark.parametrize("changed", ["group.c", "misc_ops.c"])
-def test_build_fails_if_its_patch_of_mypycs_throw_call_does_not_apply(changed, tmp_path):
+def test_build_fails_if_mypyc_generates_c_code_in_which_the_coroutine_throw_call_cannot_be_patched(changed, tmp_path):
     throw_one_argument = runpy.run_path(str(ROOT / "c_passes.py"))["throw_one_argument"]
     (tmp_path / "group.c").write_text("#include <misc_ops.c>")
     (tmp_path / "misc_ops.c").write_text("PyObject_CallFunctionObjArgs(_m, type, value, traceback, NULL)")

@@ -92,5 +92,7 @@ def test_service_started_as_a_library_leaves_the_garbage_collector_unchanged(tmp
 
 
 @pytest.mark.slow
-def test_tuning_raises_a_low_threshold_and_keeps_a_higher_or_zero_one(tmp_path: Path) -> None:
+def test_gc_tuning_raises_a_low_collection_threshold_but_leaves_a_higher_or_zero_threshold_unchanged(
+    tmp_path: Path,
+) -> None:
     assert output(tmp_path, THRESHOLDS).splitlines() == ["50000 7", "90000 7", "0 7"]

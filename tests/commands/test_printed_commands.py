@@ -24,7 +24,7 @@ def test_ordinary_words_count_as_safe_to_paste_on_windows(windows, text):
     assert can_be_pasted(text)
 
 
-def test_cmd_variable_that_spans_two_words_counts_as_unsafe_to_paste(windows):
+def test_command_is_unsafe_to_paste_on_windows_if_a_percent_variable_spans_two_arguments(windows):
     assert not can_be_pasted("%OS:", "b%")
 
 
@@ -38,7 +38,7 @@ def test_pip_install_hint_uses_double_quotes_on_windows(windows):
 
 
 @pytest.mark.parametrize(("group", "is_printed"), [("a b", True), ("a\tb", False)])
-def test_recover_command_is_suggested_only_if_the_group_name_prints_unchanged(
+def test_recovery_advice_includes_a_pyraft_recover_command_only_if_the_group_name_needs_no_escaping(
     group, is_printed, tmp_path, monkeypatch, capsys
 ):
     monkeypatch.setattr(offline, "has_drawn_id", lambda _: False)

@@ -41,7 +41,7 @@ def test_leaving_the_with_block_kills_running_paused_and_restarted_node_processe
     assert [process.poll() for process in processes] == [-9] * 3
 
 
-def test_a_node_that_ends_by_itself_is_reported_with_its_log(tmp_path):
+def test_supervisor_check_raises_with_the_exit_code_and_log_of_a_node_that_exited_unexpectedly(tmp_path):
     with Supervisor({7: shell("echo no disk >&2; exit 3", tmp_path / "log")}) as cluster:
         cluster.start(7)
         cluster.process(7).wait()
@@ -100,7 +100,7 @@ def test_free_ports_are_consecutive_and_not_given_twice():
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="other systems cannot reserve a port")
-def test_reserved_port_stays_bound_until_forget_is_called_for_its_node():
+def test_port_reserved_for_a_node_stays_bound_until_that_node_is_removed_from_the_supervisor():
     with Supervisor({1: Child()}) as cluster, socket.socket() as other:
         address = ("127.0.0.1", cluster.nodes[1].reserve_port())
         socket.create_server(address).close()

@@ -376,7 +376,7 @@ def test_a_removed_leader_commits_with_the_smaller_quorum_on_the_next_ack() -> N
     assert node.commit == 3
 
 
-def test_a_read_waiting_for_the_first_commit_gets_the_index_of_the_no_op() -> None:
+def test_read_requested_before_a_new_leaders_first_commit_gets_the_index_of_its_no_op_entry() -> None:
     node = host(voters=(1,), pre_vote=False)
     node.raw.campaign()
     node.take()

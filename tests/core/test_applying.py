@@ -65,7 +65,7 @@ def test_a_duplicate_apply_response_does_not_reduce_the_bytes_being_applied_twic
     assert node.raw.export_state().log.handed_out == ()
 
 
-def test_an_out_of_order_apply_response_leaves_the_earlier_batch_outstanding() -> None:
+def test_reporting_a_later_batch_as_applied_leaves_an_earlier_batch_awaiting_its_own_report() -> None:
     node = _pages(50, 100)
     first, second = (only(work.responses) for work in node.apply_work)
     node.raw.step_storage(second)
@@ -194,7 +194,9 @@ class Repeating(RandomCluster):
 @pytest.mark.histories
 @pytest.mark.parametrize("rebuilt", [False, True], ids=["the node itself", "built from its export"])
 @pytest.mark.parametrize("setting", ["asynchronous", "batching and asynchronous", "tight and asynchronous", "tight"])
-def test_exactly_the_unacknowledged_batches_count_against_the_apply_size_limit(setting: str, rebuilt: bool) -> None:
+def test_exactly_the_entries_still_being_applied_count_against_max_committed_size_per_ready(
+    setting: str, rebuilt: bool
+) -> None:
     """To enforce `max_committed_size_per_ready`, a node counts the bytes of committed entries that its application has
     received but not yet reported as applied. Random runs duplicate those reports, and install snapshots that supersede
     unapplied entries. The count must stay exact throughout.

@@ -105,7 +105,7 @@ def describe(tracker: ProgressTracker) -> str:
         ),
     ],
 )
-def test_a_valid_change_yields_the_expected_config_and_progress(
+def test_valid_conf_change_sets_the_requested_voters_and_learners_and_tracks_progress_for_each(
     before: Configuration, command: str, after: str
 ) -> None:
     tracker = tracker_of(before)

@@ -217,7 +217,7 @@ def test_a_conf_change_dropped_for_size_does_not_block_the_next_change() -> None
     assert config(node) == "voters=(1 2 3 4)"
 
 
-def test_a_conf_change_dropped_for_size_keeps_pending_conf_index() -> None:
+def test_conf_change_dropped_at_the_uncommitted_size_limit_leaves_an_earlier_change_pending() -> None:
     node = ready_leader(max_uncommitted_entries_size=1, disable_conf_change_validation=True)
     node.raw.propose_conf_change(change("v4"))
     before = node.raw.export_state()
@@ -254,7 +254,7 @@ def test_a_conf_change_dropped_for_size_keeps_pending_conf_index() -> None:
         pytest.param(ConfState((1, 3), (), (1, 2)), None, "voters=(1 3)", id="leave"),
     ],
 )
-def test_apply_conf_change_installs_and_returns_the_expected_config(
+def test_apply_conf_change_installs_and_returns_the_config_with_the_requested_voters_and_learners(
     start: ConfState, wanted: ConfChangeV2 | None, end: str
 ) -> None:
     node = host(conf_state=start)

@@ -144,7 +144,7 @@ def test_batching_does_not_mutate_a_queued_append_in_an_exported_state(rebuilt: 
 
 
 @pytest.mark.long
-def test_the_random_histories_vary_every_core_state_field() -> None:
+def test_random_runs_that_test_state_export_change_every_core_state_field() -> None:
     """Other tests export and restore a node's `CoreState` during random runs. They cannot detect a lost field whose
     value never changes, so the runs must change every field.
     """
@@ -189,7 +189,7 @@ def test_clone_and_pickle_keep_every_field_of_each_state_component(part: Any) ->
     assert through_pickle(part) == part
 
 
-def test_a_heartbeat_round_survives_pickling() -> None:
+def test_heartbeat_round_object_equals_its_pickled_copy() -> None:
     assert through_pickle(HeartbeatRound(3, 4)) == HeartbeatRound(3, 4) != HeartbeatRound(3, 5)
 
 

@@ -363,7 +363,7 @@ def _voter(vote: int = 0, leading: int = 0) -> Host:
         pytest.param(2, 3, True, 3, True, id="pre-vote for this term, voted for it"),
     ],
 )
-def test_a_vote_is_granted_unless_the_term_has_another_vote_or_leader(
+def test_vote_is_granted_unless_the_node_voted_for_another_or_knows_a_leader_in_that_term(
     vote: int, leading: int, pre: bool, term: int, grants_it: bool
 ) -> None:
     node = _voter(vote, leading)
@@ -484,7 +484,7 @@ def test_a_follower_grants_a_vote_without_check_quorum_or_after_forget_leader(ch
     assert not only(node.step(vote_for(2, (9, 9), from_=3))).reject
 
 
-def test_a_same_term_vote_request_is_rejected_not_ignored_during_a_lease() -> None:
+def test_follower_with_an_active_leader_answers_a_same_term_vote_request_with_a_rejection() -> None:
     node = host(term=1)
     node.step(heartbeat(1))
     assert only(node.step(vote_for(1, (9, 9), from_=3))).reject

@@ -404,7 +404,7 @@ def test_a_message_more_than_2_pow_32_terms_ahead_is_refused(role: Role, make: C
     assert (node.role, node.term) == (role, TERM)
 
 
-def test_a_term_jump_at_the_limit_is_accepted() -> None:
+def test_message_exactly_2_pow_32_terms_ahead_is_accepted() -> None:
     node = in_role(FOLLOWER)
     node.step(heartbeat(TERM + 2**32))
     assert node.term == TERM + 2**32

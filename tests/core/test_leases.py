@@ -112,7 +112,7 @@ def test_isolated_leader_serves_no_read_after_a_new_leader_is_elected(transfers:
     assert any(cluster[other].role is LEADER for other in (2, 3))
 
 
-def test_lease_heartbeat_does_not_count_against_max_pending_reads() -> None:
+def test_heartbeat_that_renews_the_read_lease_does_not_count_against_max_pending_reads() -> None:
     node = _lessor(max_pending_reads=1)
     node.raw.tick()
     node.settle()
@@ -123,7 +123,7 @@ def test_lease_heartbeat_does_not_count_against_max_pending_reads() -> None:
         node.raw.read_index(b"one too many")
 
 
-def test_after_end_lease_lease_reads_resume_only_once_a_newly_sent_heartbeat_is_answered() -> None:
+def test_end_lease_suspends_lease_reads_until_a_heartbeat_sent_afterwards_is_answered() -> None:
     node = _lessor()
     node.step(beat_back(node.term, _beat(node)))
     earlier = _beat(node)
@@ -309,19 +309,19 @@ def test_forget_leader_is_refused_where_reads_are_answered_by_lease() -> None:
 # The two parts by themselves
 
 
-def test_a_new_promise_not_to_vote_records_the_leader_and_starts_a_full_countdown() -> None:
+def test_promise_not_to_vote_records_the_lease_holder_and_starts_with_the_full_lease_duration() -> None:
     promise = LeasePromise(3, False)
     assert not promise.is_running()
     promise.begin(2)
     assert (promise.ticks_left, promise.leader, promise.is_running()) == (3, 2, True)
 
 
-def test_a_restarted_node_promises_not_to_vote_for_a_full_lease_with_no_known_leader() -> None:
+def test_restarted_node_withholds_votes_for_a_full_lease_duration_although_it_knows_no_leader() -> None:
     promise = LeasePromise(3, True)
     assert (promise.ticks_left, promise.leader) == (3, 0)
 
 
-def test_lease_expiry_counts_from_the_send_tick_of_the_last_confirmed_heartbeat_round() -> None:
+def test_read_lease_expires_a_fixed_time_after_the_last_confirmed_heartbeat_was_sent() -> None:
     lease = LeaderLease(10, True, True, True)
     lease.add_round(1, 100)
     lease.add_round(4, 103)
@@ -332,7 +332,7 @@ def test_lease_expiry_counts_from_the_send_tick_of_the_last_confirmed_heartbeat_
     assert [lease.is_running(now) for now in (108, 110, 111)] == [True, True, False]
 
 
-def test_leader_lease_tracks_at_most_one_heartbeat_round_per_tick_and_only_until_it_expires() -> None:
+def test_leader_starts_at_most_one_lease_renewal_per_tick_and_forgets_expired_renewals() -> None:
     lease = LeaderLease(4, True, True, True)
     for now in range(100):
         assert lease.needs_round(now)

@@ -20,7 +20,7 @@ from pyraft.core.unstable import KEPT_BYTES
 from raftpb.message import NO_ENTRIES, Entry, Snapshot
 
 
-def test_applying_does_not_pause_when_all_committed_entries_fit_the_limit() -> None:
+def test_applying_does_not_pause_when_all_committed_entries_fit_the_apply_size_limit() -> None:
     log = log_of(MemoryStorage(), 1, 1, 1, committed=2, limit=9)
     log.accept_applying(2, 8, True)
     log.commit_to(3)
@@ -58,7 +58,7 @@ def test_applied_to_accepts_the_same_index_twice() -> None:
     assert log.applied == 2
 
 
-def test_applied_to_may_skip_entries_that_were_never_handed_out() -> None:
+def test_applied_index_may_jump_over_entries_that_the_application_never_received() -> None:
     """Restoring a snapshot moves the applied index past entries that the application never received, so
     `RaftLog.applied_to` must allow such a jump.
     """

@@ -71,7 +71,7 @@ ASKED: dict[str, Callable[[LogReader], object]] = {
         pytest.param("snapshot", SnapshotUnavailableError(), None, id="the snapshot is being made"),
     ],
 )
-def test_storage_adapter_returns_valid_results_and_none_or_unknown_for_missing_data(
+def test_storage_adapter_passes_valid_results_through_and_maps_missing_data_errors_to_none_or_unknown(
     question: str, answer: object, expected: object
 ) -> None:
     assert ASKED[question](adapter(answer)) == expected

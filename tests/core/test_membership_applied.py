@@ -380,7 +380,9 @@ def test_missing_apply_conf_change_call_logs_a_warning(asynchronous: bool, calle
 
 
 @BOTH_MODES
-def test_apply_conf_change_call_that_raises_is_not_warned_about_as_a_forgotten_call(asynchronous: bool) -> None:
+def test_node_does_not_warn_of_a_missing_apply_conf_change_call_if_the_call_was_made_but_raised(
+    asynchronous: bool,
+) -> None:
     logger = _Warnings()
     node = ready_leader(logger=logger, async_storage_writes=asynchronous, disable_conf_change_validation=True)
     node.raw.propose_conf_change(change("r1 r2 r3"))

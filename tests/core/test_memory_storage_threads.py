@@ -105,7 +105,7 @@ def test_concurrent_calls_act_as_if_one_came_after_the_other(first):
             assert race(first, second, line)[0] in (in_order, reversed_order), f"{second} at line {line}"
 
 
-def test_append_in_progress_blocks_neither_reentrant_reads_nor_other_storages():
+def test_append_blocks_neither_reads_from_its_own_thread_nor_reads_of_another_storage():
     log, other_log, seen = filled(), filled(), set()
 
     def read_both():

@@ -42,7 +42,7 @@ class NearGroup(Group):
 
 @MODES
 @pytest.mark.parametrize("count", [3, 4, 10])
-def test_writes_replicate_in_order_when_only_some_peers_get_direct_in_process_delivery(
+def test_writes_replicate_in_order_to_a_mix_of_in_process_peers_and_peers_behind_a_transport(
     count: int, is_async: bool
 ) -> None:
     group = NearGroup(count, is_async=is_async)

@@ -38,7 +38,9 @@ def test_resume_applying_answers_a_waiting_read_on_an_idle_node(is_async: bool) 
 
 
 @pytest.mark.parametrize(("joins", "calls"), [(False, 3), (True, 1)])
-def test_joins_batches_delivers_all_entries_committed_during_a_pause_in_one_apply_call(joins: bool, calls: int) -> None:
+def test_joins_batches_option_delivers_all_entries_committed_during_a_pause_in_one_apply_call(
+    joins: bool, calls: int
+) -> None:
     group = Group(is_async=True)
     driven, app = group.driven[2], group.apps[2]
     driven.joins_batches = joins
@@ -52,7 +54,7 @@ def test_joins_batches_delivers_all_entries_committed_during_a_pause_in_one_appl
     assert group.nodes[2].status().applied == driven.applied == group.driven[1].applied
 
 
-def test_after_a_pause_reads_are_answered_before_more_is_applied() -> None:
+def test_resume_applying_answers_waiting_reads_before_applying_further_entries() -> None:
     """After `resume_applying`, waiting reads are answered before further entries are applied. Otherwise an application
     that calls `pause_applying` in each `apply` callback would starve its reads.
     """

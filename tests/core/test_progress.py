@@ -88,7 +88,7 @@ def test_become_probe_sets_next_after_match_or_the_pending_snapshot(
         pytest.param(make(PROBE, 4, 9, is_learner=True, recent_active=False), id="learner"),
     ],
 )
-def test_restart_resets_everything_but_id_and_learner_flag(before: Progress) -> None:
+def test_progress_restart_resets_all_fields_except_node_id_and_learner_flag(before: Progress) -> None:
     progress = before.clone()
     progress.restart(8)
     assert progress == make(PROBE, 0, 8, is_learner=before.is_learner, recent_active=False)
@@ -172,7 +172,7 @@ def test_sent_entries_raises_invariant_error_in_snapshot_state(count: int) -> No
         pytest.param(3, 4, 9, False, id="nothing above what it was told"),
     ],
 )
-def test_can_bump_commit_only_if_commit_and_last_sent_index_exceed_the_commit_already_sent(
+def test_can_bump_commit_is_true_only_if_the_follower_could_commit_more_than_it_was_last_told(
     sent_commit: int, next: int, index: int, could: bool
 ) -> None:
     assert make(REPLICATE, 0, next, sent_commit=sent_commit).can_bump_commit(index) is could

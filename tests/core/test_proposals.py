@@ -189,7 +189,7 @@ def test_a_dropped_proposal_raises_with_its_reason_and_leaves_the_state_unchange
         node.raw.propose_conf_change(change("v4"))
 
 
-def test_dropped_proposal_reports_leader_removal_over_a_transfer_and_a_transfer_over_the_size_limit() -> None:
+def test_proposal_drop_reason_precedence_is_leader_removed_then_transferring_then_size_limit() -> None:
     """A leader reaches its limit of uncommitted bytes, then starts a leader transfer, and then is removed from the
     group. Each of these is a reason to drop proposals. When several hold at once, the error must name the one that
     waiting is least likely to resolve: removal first, and then the transfer.

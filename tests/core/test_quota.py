@@ -21,7 +21,7 @@ from pyraft.core.quota import UncommittedQuota
         pytest.param(1, 10, False, id="too large for what is left"),
     ],
 )
-def test_uncommitted_quota_refuses_a_nonempty_payload_over_the_limit_unless_the_quota_is_unused(
+def test_nonempty_proposal_over_the_uncommitted_size_limit_is_refused_unless_no_bytes_are_uncommitted(
     taken: int, size: int, admitted: bool
 ) -> None:
     quota = UncommittedQuota(10)

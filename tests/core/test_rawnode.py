@@ -135,7 +135,7 @@ def test_must_sync_is_set_only_for_entries_term_vote_or_snapshot(
     assert ready.hard_state == hard_state
 
 
-def test_a_vote_in_the_present_term_must_be_synced() -> None:
+def test_granting_a_vote_sets_must_sync_even_if_the_term_is_unchanged() -> None:
     node = host(term=1)
     node.raw.step(vote_for(1, (0, 0)))
     ready = node.raw.ready()

@@ -27,7 +27,7 @@ def test_release_returns_pending_reads_in_arrival_order() -> None:
     assert queue.last == 3
 
 
-def test_releasing_an_already_released_position_returns_no_reads() -> None:
+def test_read_queue_does_not_return_already_released_reads_or_newer_ones_on_a_repeated_release() -> None:
     queue = asked(b"a", b"b")
     queue.release(2)
     queue.add(PendingRead(1, b"c", 7))
@@ -36,7 +36,7 @@ def test_releasing_an_already_released_position_returns_no_reads() -> None:
     assert len(queue) == 1
 
 
-def test_releasing_beyond_the_last_position_returns_all_reads() -> None:
+def test_releasing_more_reads_than_are_queued_returns_all_queued_reads() -> None:
     queue = asked(b"a")
     # A configuration without voters confirms every position, so a huge one can occur.
     assert contexts(queue.release(2**62)) == [b"a"]
@@ -49,7 +49,7 @@ def test_reads_with_the_same_context_are_queued_separately() -> None:
     assert len(queue) == 1
 
 
-def test_acknowledge_keeps_the_highest_position_of_each_node() -> None:
+def test_read_queue_remembers_the_newest_read_that_each_node_has_acknowledged() -> None:
     queue = asked(b"a", b"b", b"c")
     queue.acknowledge(2, 3)
     queue.acknowledge(2, 1)

@@ -237,7 +237,7 @@ def test_reads_wait_for_the_first_commit_of_the_term() -> None:
     assert (answer.to, answer.index, answer.entries) == (3, 3, [Entry(data=b"b")])
 
 
-def test_postponed_lease_read_is_answered_at_the_first_commit_of_the_term() -> None:
+def test_new_leader_answers_a_waiting_lease_read_when_it_first_commits_in_its_term() -> None:
     node = leader((1,), read_only_option=LEASE_BASED, bounded_lease=False, lease_survives_restart=False)
     node.raw.read_index(b"r")
     assert node.read_states == []
@@ -551,7 +551,7 @@ def test_recheck_reads_answers_a_pending_read_once_the_leader_is_the_only_voter_
     assert node.raw.status().pending_reads == (0 if on else 1)
 
 
-def test_earlier_confirmations_release_a_read_when_the_quorum_shrinks() -> None:
+def test_pending_read_is_answered_once_removing_voters_makes_its_heartbeat_responses_a_quorum() -> None:
     """Two of five voters have confirmed a pending read. Once two others are removed, those confirmations are a quorum,
     so the read is answered without another heartbeat.
     """
@@ -614,7 +614,7 @@ def test_forwarded_read_is_answered_after_its_sender_is_removed(on: bool) -> Non
     assert [(m.to, m.index, m.entries[0].data) for m in answers] == ([(2, 1, b"r")] if on else [])
 
 
-def test_earlier_heartbeat_responses_grant_a_lease_when_the_quorum_shrinks() -> None:
+def test_leader_gains_a_read_lease_once_demoting_a_voter_makes_past_heartbeat_responses_a_quorum() -> None:
     """A leader of four voters gets a heartbeat response from one follower. Two of four are no quorum, so the leader has
     no read lease. A voter that did not respond is then demoted to learner. Two of three are a quorum, so the leader
     must now serve reads from a lease without another heartbeat response.
@@ -635,7 +635,7 @@ def test_earlier_heartbeat_responses_grant_a_lease_when_the_quorum_shrinks() -> 
     assert [state.context for state in node.read_states] == [b"by lease"]
 
 
-def test_postponed_read_is_answered_once_a_voter_removal_allows_the_terms_first_commit() -> None:
+def test_new_leader_answers_a_waiting_read_once_removing_a_voter_lets_it_commit_in_its_term() -> None:
     node = host((1, 1), voters=(1, 2), commit=1, pre_vote=False)
     node.storage.append([Entry(ENTRY_CONF_CHANGE_V2, 1, 3, encode_conf_change_v2(change("r2")))])
     node = node.restart()

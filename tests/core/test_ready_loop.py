@@ -204,7 +204,7 @@ def test_idle_nodes_are_not_scheduled_when_other_nodes_of_the_loop_tick_or_boots
     assert driven[4321].conf_state == ConfState((1,))
 
 
-def test_run_with_a_limit_spreads_the_work_over_several_calls() -> None:
+def test_loop_run_limited_to_one_ready_replicates_a_proposal_over_several_calls() -> None:
     group = Group()
     group.nodes[1].propose(b"a")
     readies = 1
@@ -579,7 +579,7 @@ def test_a_node_that_has_failed_sends_nothing_when_its_write_ends() -> None:
     assert app.sent == []
 
 
-def test_write_finished_inside_a_callback_takes_effect_in_the_same_loop_run() -> None:
+def test_entries_are_applied_in_the_same_loop_run_if_a_callback_finishes_their_log_write() -> None:
     class Late(DurableApp):
         def change_role(self, soft_state: SoftState) -> None:
             for write in self.writes:

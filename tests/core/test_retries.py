@@ -120,7 +120,7 @@ def recorded(state):
 
 
 @pytest.mark.parametrize("copy", [recorded, lambda state: pickle.loads(pickle.dumps(state))])
-def test_node_rebuilt_from_exported_state_continues_its_snapshot_backoff_without_a_second_warning(copy, caplog):
+def test_node_rebuilt_from_exported_state_keeps_throttling_snapshot_resends_and_repeats_no_warning(copy, caplog):
     node = with_a_snapshot_under_way(4)
     node.tick()
     answer = acked(0, node.term, from_=4)

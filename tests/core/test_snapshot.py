@@ -425,7 +425,7 @@ class RememberingStorage(SlowStorage):
 
 
 @pytest.mark.parametrize("sends_empty", [True, False], ids=["must send", "may send"])
-def test_if_storage_keeps_compacted_terms_a_rejection_triggers_a_snapshot_but_an_ack_does_not(
+def test_follower_needing_compacted_entries_with_known_terms_gets_a_snapshot_on_rejection_not_on_ack(
     sends_empty: bool,
 ) -> None:
     storage = RememberingStorage(storage_of(ConfState((1, 2, 3)), (1,) * 5, commit=5))

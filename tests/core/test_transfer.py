@@ -59,7 +59,7 @@ def test_lagging_target_is_caught_up_before_timeout_now() -> None:
     assert only(of_type(sent, MSG_TIMEOUT_NOW)).to == 2
 
 
-def test_target_with_all_entries_in_flight_is_sent_an_empty_append() -> None:
+def test_transfer_target_that_has_not_yet_acked_its_last_entries_is_sent_an_empty_append() -> None:
     node = ready_leader()
     node.raw.propose(b"x")
     node.settle()
@@ -375,7 +375,7 @@ def test_stale_timeout_now_starts_no_second_election() -> None:
     assert cluster.leader() is cluster[3]
 
 
-def test_the_old_leader_votes_for_the_target() -> None:
+def test_leader_grants_the_vote_request_of_its_transfer_target() -> None:
     """With check-quorum, a leader normally ignores vote requests. It must still vote for the node to which it is
     transferring leadership.
     """

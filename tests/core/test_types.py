@@ -61,7 +61,9 @@ def entry_of(change: AnyConfChange) -> Entry:
         pytest.param(entry_of(ConfChangeV2(parse_changes("v1 r2"))), 22, 14, id="a V2 change of two steps"),
     ],
 )
-def test_encoded_size_counts_wire_bytes_and_payload_size_only_data(entry: Entry, encoded: int, payload: int) -> None:
+def test_encoded_size_counts_all_wire_bytes_and_payload_size_counts_only_entry_data(
+    entry: Entry, encoded: int, payload: int
+) -> None:
     assert encoded_size([entry]) == encoded
     assert payload_size([entry]) == payload
     assert encoded_size([entry] * 3) == 3 * encoded

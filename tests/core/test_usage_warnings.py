@@ -111,7 +111,9 @@ def test_compaction_before_advance_causes_no_unsaved_entries_warning(caplog):
 @pytest.mark.parametrize(
     ("promise_lease", "reason"), [(False, "leader 2 was heard recently"), (True, "a lease may be running")]
 )
-def test_the_log_line_for_an_ignored_vote_mentions_a_lease_only_with_promise_lease(caplog, promise_lease, reason):
+def test_node_logs_a_lease_as_its_reason_to_ignore_a_vote_request_only_with_the_promise_lease_option(
+    caplog, promise_lease, reason
+):
     caplog.set_level(logging.INFO)
     node = host(logger=LOGGER, promise_lease=promise_lease)
     node.step(heartbeat(2))

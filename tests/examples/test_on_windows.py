@@ -44,7 +44,9 @@ def test_shell_word_adds_double_quotes_only_where_needed(windows, text, word):
 @pytest.mark.parametrize(
     ("script", "line"), [("shardkv.exe", "shardkv.exe"), ("__main__.py", r'"C:\my env\python.exe" -m examples.shardkv')]
 )
-def test_the_command_line_names_the_program_that_runs(windows, monkeypatch, script, line):
+def test_command_line_shows_the_exe_name_or_python_dash_m_according_to_how_the_program_was_started(
+    windows, monkeypatch, script, line
+):
     monkeypatch.setattr(sys, "argv", [script])
     monkeypatch.setattr(sys, "executable", r"C:\my env\python.exe")
     assert command_line("examples.shardkv") == line

@@ -122,7 +122,7 @@ def test_a_change_of_leader_wakes_patroni_and_a_renewal_does_not(start):
     assert a.watch(cluster.leader.version, 10)
 
 
-def test_each_call_ends_within_a_changed_retry_timeout(start):
+def test_dcs_calls_without_a_quorum_fail_within_the_retry_timeout_set_by_a_config_reload(start):
     led = Cluster(**Cluster.empty()._asdict() | {"leader": Leader("1", None, None)})
     calls = [
         (DCSError, "get_cluster"),

@@ -172,7 +172,7 @@ def raising(kind):
         ({"capture": lambda: raising(StopIteration)}, "StopIteration was raised"),
     ],
 )
-def test_host_failure_describes_the_state_machines_wrong_result_or_exception(tmp_path, changes, text):
+def test_host_fails_with_an_error_that_names_a_state_machines_wrong_return_type_or_exception(tmp_path, changes, text):
     async def use(group):
         await group.propose(b"x")
         await group.snapshot()

@@ -266,7 +266,7 @@ def test_timeout_sets_may_still_happen_only_for_a_proposal_with_an_unknown_outco
 
 @pytest.mark.parametrize("first", [None, Code.UNKNOWN], ids=["lost", "unknown"])
 @pytest.mark.parametrize("longest", [2**20, 1], ids=["refused by check", "too long for the next node"])
-def test_refused_retry_raises_value_error_only_if_no_earlier_attempt_can_have_applied(
+def test_refused_proposal_raises_value_error_only_if_no_earlier_attempt_may_have_been_applied(
     first: Code | None, longest: int
 ) -> None:
     def fail(connection: int, request: Numbered) -> Numbered | None:

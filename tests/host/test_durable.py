@@ -41,7 +41,7 @@ def kind(request: pytest.FixtureRequest) -> Kind:
     return KINDS[request.param]
 
 
-def test_sync_flushes_the_sqlite_wal_while_a_capture_reads_an_older_state(
+def test_sync_flushes_the_sqlite_wal_even_while_a_snapshot_of_an_older_state_is_being_taken(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     sums = Sums(tmp_path)
@@ -118,7 +118,9 @@ def test_sqlite_shared_memory_lock_is_still_held_after_syncs(tmp_path: Path, mon
     sums.close()
 
 
-def test_opening_a_state_removes_its_leftovers_and_keeps_unrelated_files(tmp_path: Path) -> None:
+def test_opening_a_state_machine_deletes_its_outdated_and_temporary_files_and_keeps_unrelated_files(
+    tmp_path: Path,
+) -> None:
     for name in ("raft.db", "notes", "state-0.db", "state-12.db", "arriving.db-wal", "snapshot-3.db"):
         (tmp_path / name).touch()
     Sums(tmp_path).close()
@@ -409,7 +411,9 @@ def test_replaced_states_do_not_fill_the_disk_when_snapshots_arrive_without_a_pa
     sums.close()
 
 
-def test_closed_state_machine_cannot_install_a_snapshot_over_its_successors_state(tmp_path: Path, kind: Kind) -> None:
+def test_closed_state_machine_cannot_install_a_snapshot_in_a_directory_that_another_has_taken_over(
+    tmp_path: Path, kind: Kind
+) -> None:
     """A state machine is closed, and a second one opens the same directory and saves a write. The first then tries to
     install a snapshot, as a worker thread may do after `open_group` has timed out. That install must fail, and the
     second state machine's write must survive.
@@ -435,7 +439,7 @@ def test_closed_state_machine_cannot_install_a_snapshot_over_its_successors_stat
     last.close()
 
 
-def test_install_fails_and_keeps_the_state_if_a_second_machine_removes_the_new_files(
+def test_snapshot_install_fails_and_keeps_the_old_state_if_a_second_state_machine_deletes_its_files(
     tmp_path: Path, kind: Kind
 ) -> None:
     """While one state machine installs a snapshot, a second one opens the same directory and deletes the file just

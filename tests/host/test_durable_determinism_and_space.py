@@ -136,7 +136,7 @@ def test_request_succeeds_while_a_select_cursor_is_open_and_the_cursor_keeps_its
         assert (rows.fetchone(), rows.fetchmany(2), list(rows), rows.fetchall()) == ((2,), [(3,), (4,)], [(5,)], [])
 
 
-def test_request_blocked_by_an_untracked_cursor_stops_the_node(sql):
+def test_request_blocked_by_a_directly_constructed_sqlite3_cursor_stops_the_node(sql):
     rows = sqlite3.Cursor(sql.connection).execute("SELECT * FROM sqlite_master")
     with pytest.raises(RuntimeError, match="on this node alone"):
         sql.run("DROP TABLE soon")
@@ -300,7 +300,7 @@ def test_rocksdb_pairs_read_the_same_before_and_after_a_save(rocks, is_saved):
     assert list(items) == [(b"b", b"1")]
 
 
-def test_kept_rocksdb_pairs_object_shows_the_installed_snapshot(rocks):
+def test_rocksdb_key_value_view_obtained_before_a_snapshot_install_shows_the_installed_data(rocks):
     kept = rocks.pairs
     rocks.rebuild(SimpleNamespace(saved=b"1"), [(b"a", b"1")])
     kept.put(b"b", kept.get(b"a"))

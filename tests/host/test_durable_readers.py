@@ -54,7 +54,9 @@ def test_manuals_example_reader_sees_an_installed_snapshot_at_once(sums):
     assert manual["read_sums"](sums) == NEW
 
 
-def test_database_path_is_absolute_and_may_be_shadowed_by_an_attribute(tmp_path, monkeypatch):
+def test_database_path_is_absolute_and_an_application_attribute_of_that_name_survives_a_snapshot_install(
+    tmp_path, monkeypatch
+):
     monkeypatch.chdir(tmp_path)
     with closing(Sums("state")) as sums:
         assert sums.database_path().parent == tmp_path / "state"

@@ -80,7 +80,9 @@ def test_pairs_match_a_dict_and_captures_ignore_later_changes(tmp_path: Path, se
     again.close()
 
 
-def test_save_during_a_pending_capture_is_written_by_sync_and_stays_out_of_the_snapshot(tmp_path: Path) -> None:
+def test_write_saved_while_a_snapshot_is_taken_reaches_rocksdb_on_sync_and_stays_out_of_the_snapshot(
+    tmp_path: Path,
+) -> None:
     texts = Texts(tmp_path / "texts")
     texts.save(b"1")
     capture = texts.capture()
@@ -97,7 +99,7 @@ def test_save_during_a_pending_capture_is_written_by_sync_and_stays_out_of_the_s
         one.close()
 
 
-def test_capture_closed_unwritten_delays_no_save_and_leaves_no_files(tmp_path: Path) -> None:
+def test_snapshot_abandoned_before_it_is_written_delays_no_save_and_leaves_no_files(tmp_path: Path) -> None:
     texts = Texts(tmp_path / "texts")
     texts.capture().close()
     texts.apply([Request(1, 1, b"a=1")])

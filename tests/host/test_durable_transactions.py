@@ -176,7 +176,9 @@ def test_request_may_catch_a_deterministic_constraint_error_and_is_saved(tmp_pat
     assert after_a_kill(tmp_path / "rows") == (b"2", "before noted the error")
 
 
-def test_commit_that_bypasses_the_wrapper_fails_apply_and_the_state_refuses_to_reopen(tmp_path: Path) -> None:
+def test_raw_sqlite3_commit_inside_a_request_fails_apply_and_the_state_machine_refuses_to_reopen(
+    tmp_path: Path,
+) -> None:
     with closing(Rows(tmp_path / "rows")) as rows:
         rows.work = sqlite3.Connection.commit
         with pytest.raises(RuntimeError, match="ended early"):
@@ -186,7 +188,9 @@ def test_commit_that_bypasses_the_wrapper_fails_apply_and_the_state_refuses_to_r
 
 
 @pytest.mark.slow
-def test_after_a_rollback_the_host_stops_and_a_restart_has_each_request_once(tmp_path: Path) -> None:
+def test_host_stops_when_sqlite_rolls_back_on_a_full_disk_and_applies_each_request_once_after_a_restart(
+    tmp_path: Path,
+) -> None:
     founders = dict(enumerate(free_addresses(1), 1))
     options = HostOptions(cluster="c", node=1, founders=founders, data_dir=tmp_path / "data", tick_seconds=TICK)
 

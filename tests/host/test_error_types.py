@@ -51,7 +51,9 @@ def test_unknown_refusal_code_decodes_to_value_error_and_cannot_be_constructed()
 
 
 @pytest.mark.slow
-def test_locked_directory_changed_members_and_destroyed_group_raise_their_own_types(tmp_path: Path) -> None:
+def test_locked_directory_outdated_members_version_and_destroyed_group_each_raise_a_distinct_error_class(
+    tmp_path: Path,
+) -> None:
     async def scenario() -> None:
         nodes = Cluster(tmp_path, size=1)
         try:

@@ -40,7 +40,7 @@ def test_every_node_accepts_proposals_and_all_replicas_converge() -> None:
     simulate(scenario())
 
 
-def test_the_first_request_does_not_wait_for_a_tick() -> None:
+def test_first_proposal_on_an_idle_leader_completes_without_waiting_for_a_tick() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open(1)
         leader = await cluster.leader()
@@ -297,7 +297,9 @@ def test_partly_applied_propose_all_fails_with_may_still_happen() -> None:
 
 
 @pytest.mark.parametrize(("founders", "reason"), [([1, 2, 3], "a majority of the voters"), ([2], "not a member")])
-def test_request_without_a_leader_reports_the_missing_quorum_or_membership(founders, reason):
+def test_proposal_without_a_leader_fails_saying_that_a_majority_is_missing_or_the_node_is_not_a_member(
+    founders, reason
+):
     async def scenario(hosts):
         await hosts.start(1)
         await hosts.open_group(1, "main", founders)

@@ -261,7 +261,9 @@ def test_apply_error_during_open_group_is_the_cause_of_the_raised_group_error() 
 
 
 @pytest.mark.slow
-def test_destroying_a_group_while_a_joining_node_writes_its_group_record_does_not_fail_the_host(tmp_path: Path) -> None:
+def test_host_keeps_running_if_a_group_is_destroyed_while_the_host_is_storing_that_it_joined_the_group(
+    tmp_path: Path,
+) -> None:
     class SlowLog(MemoryLog):
         """Takes its time to write down which group it is."""
 

@@ -410,7 +410,7 @@ def test_removing_a_node_that_is_being_added_fails_the_pending_add() -> None:
     simulate(scenario())
 
 
-def test_both_callers_get_the_error_when_their_merged_change_fails() -> None:
+def test_two_overlapping_changes_both_raise_change_refused_error_if_their_new_voters_do_not_catch_up() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         leader, follower = await cluster.leader(), await cluster.follower()

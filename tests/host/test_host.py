@@ -129,7 +129,9 @@ def test_lagging_follower_catches_up_by_snapshot_over_real_connections(tmp_path:
 
 
 @pytest.mark.slow
-def test_node_in_no_group_can_found_a_group_only_after_add_node(tmp_path: Path) -> None:
+def test_new_node_can_be_an_initial_member_of_a_group_only_after_add_node_admits_it_to_the_cluster(
+    tmp_path: Path,
+) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path, spare=1, limits=Limits(refused_retry_seconds=TICK)) as nodes:
             await nodes.start(4)

@@ -54,7 +54,7 @@ def test_elections_and_transfers_are_reported_to_the_listener_of_every_node() ->
     simulate(scenario())
 
 
-def test_leader_started_fires_after_all_earlier_commits_are_applied() -> None:
+def test_leader_started_is_called_only_after_a_new_leader_has_applied_all_earlier_commits() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         old = await cluster.leader()

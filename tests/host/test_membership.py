@@ -59,7 +59,9 @@ def test_invalid_target_membership_is_refused_with_the_reason(members: Members, 
         ),
     ],
 )
-def test_requested_change_yields_the_target_voters_learners_and_addresses(wish: Wish, goal: Goal) -> None:
+def test_target_membership_is_the_current_one_with_the_requested_additions_demotions_and_removals(
+    wish: Wish, goal: Goal
+) -> None:
     made = wish.goal_after(THREE)
     assert (made.voters, made.learners, made.addresses, made.version) == (goal.voters, goal.learners, goal.addresses, 5)
     assert wish.is_in(made)
@@ -137,7 +139,7 @@ def test_members_track_a_replacement_through_learner_joint_and_final_configurati
         assert Members.decode(members.encode(), members.conf_state) == members
 
 
-def test_target_equal_to_the_current_membership_is_reached_at_once() -> None:
+def test_change_to_the_membership_that_a_group_already_has_completes_at_once() -> None:
     now = THREE.with_goal(voters(1, 2, 3))
     assert (now.goal, now.end_of(6)) == (None, "")
 

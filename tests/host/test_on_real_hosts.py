@@ -44,7 +44,7 @@ def founded(loop="asyncio", size=3, log="sqlite", machine="plain", has_tls=False
     ],
 )
 @pytest.mark.extended
-def test_invariants_hold_across_log_stores_state_machines_and_offline_operations(
+def test_offline_maintenance_loses_no_write_and_breaks_no_invariant_with_any_log_store_or_state_machine(
     loop, log, machine, has_tls, blocking_share, operations
 ):
     with founded(loop, 3, log, machine, has_tls, blocking_share) as steps:
@@ -56,7 +56,7 @@ def test_invariants_hold_across_log_stores_state_machines_and_offline_operations
 
 
 @pytest.mark.long
-def test_cluster_invariants_hold_under_a_random_sequence_of_operations():
+def test_random_api_calls_on_a_cluster_lose_no_write_leak_nothing_and_break_no_other_invariant():
     run_state_machine_as_test(
         Steps, settings=settings(SETTINGS, derandomize=True, max_examples=1, stateful_step_count=4)
     )

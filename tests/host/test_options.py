@@ -31,7 +31,9 @@ THREE = {1: "a:1", 2: "b:1", 3: "c:1"}
         pytest.param({"join": ["a:1"], "listen": "0.0.0.0:9", "advertise": "http://D:9/"}, "d:9", id="as it says"),
     ],
 )
-def test_own_address_comes_from_advertise_founders_or_listen(options: dict[str, Any], address: str) -> None:
+def test_own_address_is_taken_from_the_advertise_option_the_initial_member_list_or_the_listen_option(
+    options: dict[str, Any], address: str
+) -> None:
     assert HostOptions(cluster="x", node=1, **options).own_address() == address
 
 

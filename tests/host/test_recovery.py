@@ -62,7 +62,7 @@ def test_peers_learn_the_new_address_of_one_restarted_node(tmp_path: Path) -> No
 
 
 @pytest.mark.slow
-def test_move_lets_a_cluster_restart_with_all_addresses_changed(
+def test_move_command_lets_a_cluster_restart_with_all_addresses_changed(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
 
@@ -154,7 +154,7 @@ def test_recover_refuses_a_node_that_is_about_to_leave_the_group(tmp_path: Path)
 
 
 @pytest.mark.slow
-def test_recover_succeeds_on_a_node_that_stays_in_a_joint_configuration(tmp_path: Path) -> None:
+def test_recover_makes_a_survivor_the_only_member_even_if_its_log_ends_in_a_joint_configuration(tmp_path: Path) -> None:
     """After a loss of quorum, `recover` makes one surviving node the only voter by removing all others. Here node 1
     survives, and its log ends in a joint configuration that replaces node 2 with node 4. Leaving that configuration
     already removes node 2, so `recover` must not remove it again. Node 1 must then serve as the only member.

@@ -125,13 +125,13 @@ def test_version_upgrade_request_proposed_by_a_client_is_refused():
 
 
 @pytest.mark.parametrize("tail", [b"", b"\0", b"\0\2", b"\1" * 9])
-def test_upgrade_prefix_with_a_malformed_version_is_not_an_upgrade_request(tail):
+def test_request_with_a_malformed_version_number_is_not_taken_for_a_version_upgrade(tail):
     versions = Versions(300)
     assert versions.requested(versions.prefix + tail) is None
     assert versions.requested(versions.request(300)) == 300
 
 
-def test_watch_joiners_reports_a_joiner_until_it_is_added():
+def test_watch_joiners_reports_a_node_that_asks_to_join_until_a_group_adds_it():
     async def scenario(hosts):
         asked = []
         (await hosts.start(1, "main")).watch_joiners(lambda *joiner: asked.append(joiner))

@@ -84,7 +84,7 @@ def play(tmp_path, monkeypatch):
     return play
 
 
-def test_by_default_the_commit_is_written_and_sent_at_once(play):
+def test_new_commit_index_is_persisted_and_sent_to_followers_at_once_by_default(play):
     async def scenario(leader):
         await leader.transport.save_and_send(committing(COMMIT))
         assert leader.commit_after_kill() == 1
@@ -94,7 +94,7 @@ def test_by_default_the_commit_is_written_and_sent_at_once(play):
 
 
 @pytest.mark.parametrize("in_thread", [False, True])
-def test_deferred_commit_is_persisted_with_the_next_write(play, in_thread):
+def test_deferred_commit_index_is_persisted_with_the_next_log_write(play, in_thread):
     async def scenario(leader):
         await leader.handle(committing(COMMIT), in_thread=in_thread)
         assert (leader.storage.initial_state()[0].commit, leader.commit_after_kill()) == (1, 0)
@@ -105,7 +105,7 @@ def test_deferred_commit_is_persisted_with_the_next_write(play, in_thread):
     play(scenario)
 
 
-def test_idle_leader_sends_a_deferred_commit_after_2_ms_and_persists_it_on_close(play):
+def test_idle_leader_sends_a_deferred_commit_index_after_2_ms_and_persists_it_on_close(play):
     async def scenario(leader):
         await leader.handle(committing(COMMIT))
         assert await leader.arrivals(0.0019) == []
@@ -184,7 +184,7 @@ def test_the_commit_of_a_membership_change_is_sent_at_once(play):
     play(scenario)
 
 
-def test_deferred_commit_is_sent_when_the_transport_closes(play):
+def test_deferred_commit_index_is_sent_to_followers_when_the_transport_closes(play):
     async def scenario(leader):
         await leader.handle(committing(COMMIT))
         await leader.transport.close()
@@ -194,7 +194,7 @@ def test_deferred_commit_is_sent_when_the_transport_closes(play):
 
 
 @pytest.mark.parametrize("kind", [MessageType.MsgProp, MessageType.MsgReadIndex])
-def test_commit_is_not_deferred_for_a_second_after_a_follower_forwards_a_request(play, kind):
+def test_leader_sends_commit_indexes_at_once_for_one_second_after_a_follower_forwards_a_request(play, kind):
     async def scenario(leader):
         leader.follower.send([Message(kind, 1, 2, entries=[Entry(data=b"request")])])
         for seconds, expected in ((0.9, [COMMIT]), (0.2, [])):

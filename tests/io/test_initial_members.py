@@ -43,13 +43,13 @@ def log(voters, terms, *, snapshot=0, keep=0, commit=None, learners=()):
 
 @pytest.mark.parametrize("keep", [0, 2])
 @pytest.mark.parametrize("others", [(1,), (1, 2), (1, 2, 4), (1, 2, 3, 4)])
-def test_snapshot_of_bootstrap_entries_yields_the_complete_initial_members(others, keep):
+def test_all_initial_members_are_still_known_after_a_snapshot_covers_the_bootstrap_entries(others, keep):
     ours = log((1, 2, 3), [1, 1, 1, 2], snapshot=3, keep=keep)
     assert ours == InitialMembers(frozenset({1, 2, 3}), is_complete=True)
     assert ours.contradicts(log(others, [1] * len(others) + [2], snapshot=len(others)))
 
 
-def test_logs_of_one_bootstrapped_group_yield_no_initial_members_mismatch():
+def test_nodes_of_one_group_never_disagree_on_its_initial_members_however_far_their_logs_have_advanced():
     members = [
         log((1, 2, 3), [1, 1, 1]),  # All that a node of 0.5 tells comes from entries.
         log((1, 2, 3), [1, 1, 1, 2]),
@@ -94,7 +94,7 @@ def addresses(count):
 
 @pytest.mark.long
 @pytest.mark.parametrize("lists", [[(1,), (1, 2, 3), (1, 2, 3)], [(1, 3), (1, 2, 3), (1, 2, 3)]], ids=str)
-def test_example_logs_mismatched_initial_member_lists(tmp_path, caplog, lists):
+def test_example_application_logs_both_lists_if_its_nodes_start_with_different_initial_members(tmp_path, caplog, lists):
     async def main():
         cluster = addresses(3)
         async with AsyncExitStack() as stack:
@@ -111,7 +111,7 @@ def test_example_logs_mismatched_initial_member_lists(tmp_path, caplog, lists):
 
 
 @pytest.mark.long
-def test_example_logs_no_initial_members_mismatch_after_a_join_and_a_restart(tmp_path, caplog):
+def test_example_application_logs_no_initial_members_mismatch_after_a_join_and_a_restart(tmp_path, caplog):
     cluster = addresses(3)
     founders = {id: cluster[id] for id in (1, 2)}
 

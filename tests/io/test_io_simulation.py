@@ -55,7 +55,7 @@ def test_simulated_applications_keep_raft_safety_under_kills_power_loss_and_conf
 
 
 @pytest.mark.extended
-def test_simulation_of_120_seeds_finds_no_violation_and_reaches_every_coverage_point():
+def test_simulation_of_120_seeds_violates_no_invariant_and_produces_every_event_that_it_must_cover():
     counts = Counter()
     for seed in range(1, 121):
         result = run(draw(seed))
@@ -70,7 +70,7 @@ def test_same_seed_produces_the_same_trace(program):
     assert run(options).trace == run(options).trace
 
 
-def test_no_invariant_is_violated_while_a_received_snapshot_that_changes_membership_is_pending():
+def test_simulator_finds_no_violation_while_a_received_snapshot_with_other_members_waits_to_be_applied():
     for seed in range(1, 30):
         result = run(plain(seed, "change", "stale-leader", program="aio"))
         assert result.violation is None, "\n".join(result.trace[-50:])
@@ -99,7 +99,7 @@ def test_follower_loses_no_proposal_of_a_burst_larger_than_the_default_send_queu
     assert result.counts["bursts above the default of queued_messages"] == 1
 
 
-def test_seed_search_fails_when_coverage_points_are_missed(capsys):
+def test_simulation_run_fails_if_an_event_that_it_must_cover_never_happened(capsys):
     assert search(1, 0.0, keeps_going=False) == 1
     assert "never happened" in capsys.readouterr().out
 
@@ -167,7 +167,7 @@ def test_simulator_detects_non_linearizable_reads_from_local_state(monkeypatch):
     assert first_violation("stale-leader").law == "linearizable-reads"
 
 
-def test_a_read_must_see_the_writes_and_reads_that_ended_before_it_began():
+def test_checker_detects_a_read_that_is_staler_than_a_write_or_read_that_ended_before_it_began():
     checker = Checker(founders=3)
     checker.began_read(1)
     checker.acknowledged_write(2, index=5)

@@ -158,7 +158,7 @@ async def test_mismatched_initial_member_lists_are_logged_as_errors(network, cap
 
 
 @virtual
-async def test_partial_bootstrap_log_causes_no_initial_members_mismatch_report(network, caplog):
+async def test_node_with_only_some_bootstrap_entries_is_not_logged_as_having_different_initial_members(network, caplog):
     one = Member(network, 1, (1, 2, 3))
     await asyncio.sleep(0.1)
     log = MemoryStorage()

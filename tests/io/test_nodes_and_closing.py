@@ -154,7 +154,7 @@ def test_invalid_max_entry_size_is_refused(size, error):
 
 
 @pytest.mark.parametrize("end", ["snapshot", "removal", "assignment"])
-def test_wants_snapshot_is_cleared_by_a_new_snapshot_by_removing_the_waiting_learner_or_by_assignment(
+def test_wants_snapshot_is_cleared_by_a_snapshot_by_removing_the_learner_that_needs_one_or_by_assignment(
     storage, tmp_path, end
 ):
     with closing(lead(RecordingNode(Config(id=1, storage=storage), tmp_path))) as node:
@@ -263,7 +263,7 @@ def test_closing_the_transport_ends_a_loop_that_waits_on_it(storage, is_saving):
 
 
 @pytest.mark.parametrize("turns", range(1, 6))
-def test_transport_close_during_start_ends_readies_and_restores_max_entry_size(storage, turns):
+def test_closing_a_starting_transport_ends_its_ready_iterator_and_restores_the_nodes_max_entry_size(storage, turns):
     async def main():
         node = RawNode(Config(id=1, storage=storage))
         net = transport(node, limits=SMALL)

@@ -92,7 +92,7 @@ class SlowDisk:
         monkeypatch.setattr(SnapshotFiles, "load", slow_load)
 
 
-def test_leader_sends_the_snapshot_once_a_thread_has_read_it(start):
+def test_leader_with_a_thread_pool_sends_a_stored_snapshot_only_after_reading_it_in_the_background(start):
     leader, pool = start(), ManualPool()
     leader.storage.read_snapshots_with(pool.submit)
     assert leader.answer_heartbeat() == leader.answer_heartbeat() == []
@@ -101,7 +101,7 @@ def test_leader_sends_the_snapshot_once_a_thread_has_read_it(start):
     assert leader.answer_heartbeat() == [OLD]
 
 
-def test_leader_without_a_thread_pool_sends_the_snapshot_at_once(start):
+def test_leader_without_a_thread_pool_sends_a_stored_snapshot_at_once(start):
     assert start().answer_heartbeat() == [OLD]
 
 
@@ -117,7 +117,7 @@ def test_read_snapshots_with_rejects_a_non_callable_pool(start):
         start().storage.read_snapshots_with(ManualPool())
 
 
-def test_make_snapshot_keeps_its_data_in_memory_only_if_a_follower_is_waiting_for_a_snapshot(start):
+def test_new_snapshot_can_be_sent_without_a_disk_read_only_if_a_follower_was_waiting_for_one(start):
     leader, pool = start(), ManualPool()
     leader.storage.read_snapshots_with(pool.submit)
     assert leader.answer_heartbeat() == []
@@ -129,7 +129,7 @@ def test_make_snapshot_keeps_its_data_in_memory_only_if_a_follower_is_waiting_fo
 
 
 @pytest.mark.parametrize("is_live", [False, True])
-def test_make_snapshot_does_not_preload_the_data_for_a_silent_follower(start, is_live):
+def test_new_snapshot_is_sent_at_once_to_a_waiting_follower_unless_the_follower_had_stopped_answering(start, is_live):
     leader = start()
     leader.storage.read_snapshots_with(ManualPool().submit)
     for _ in range(25):
@@ -228,7 +228,7 @@ def test_slow_read_of_an_old_snapshot_does_not_replace_a_snapshot_made_during_th
     assert (second.data, second.metadata.index) == (NEW, before.index + 1)
 
 
-def test_damage_found_by_a_background_read_sets_needs_snapshot(start, tmp_path):
+def test_needs_snapshot_is_true_after_a_background_read_finds_the_stored_snapshot_corrupted(start, tmp_path):
     leader, pool = start(), ManualPool()
     leader.storage.read_snapshots_with(pool.submit)
     with next(tmp_path.glob("*snapshot*")).open("r+b") as file:

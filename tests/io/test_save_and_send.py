@@ -108,7 +108,7 @@ def connected(test):
 @either_way
 @pytest.mark.parametrize("hard_state", [None, HardState(1, 0, 1)], ids=["no hard state", "a new commit index"])
 @connected
-async def test_only_appends_are_sent_before_the_save(sender, in_thread, hard_state):
+async def test_only_append_messages_are_sent_before_their_ready_is_saved(sender, in_thread, hard_state):
     ready = Ready(hard_state=hard_state, entries=[ENTRY], messages=[*OTHERS, APPEND])
     await sender.net.save_and_send(ready, in_thread=in_thread)
     assert sender.storage.last_index() == 1
@@ -156,7 +156,7 @@ async def test_commit_index_covering_a_conf_change_is_saved_before_it_is_sent(
 @either_way
 @pytest.mark.parametrize(("stored", "commit", "waits"), [(1, 2, True), (2, 2, False), (2, 3, False), (3, 4, True)])
 @connected
-async def test_append_waits_for_the_save_only_if_its_commit_index_newly_commits_a_conf_change(
+async def test_append_is_held_until_its_ready_is_saved_only_if_it_newly_commits_a_conf_change(
     sender, in_thread, stored, commit, waits
 ):
     kinds = [EntryType.EntryNormal, EntryType.EntryConfChange, EntryType.EntryNormal, EntryType.EntryConfChangeV2]

@@ -90,7 +90,7 @@ def test_memoryview_piece_is_measured_in_bytes_not_items(start, tmp_path, size, 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("count", "is_due"), [(0, True), (8, False)])
-def test_same_log_growth_triggers_needs_snapshot_after_an_empty_snapshot_but_not_after_a_large_one(
+def test_ten_thousand_entries_make_a_snapshot_due_after_an_empty_snapshot_but_not_after_a_large_one(
     start, count, is_due
 ):
     node, storage = start()
@@ -144,7 +144,7 @@ def test_replaced_snapshot_file_stays_intact_for_a_hard_link_or_an_open_reader(s
 
 
 @pytest.mark.slow
-def test_needs_snapshot_uses_the_size_from_an_overridden_snapshot_method(start, monkeypatch):
+def test_needs_snapshot_compares_the_log_size_with_the_snapshot_that_an_overridden_method_returns(start, monkeypatch):
     node, storage = start(":memory:")
     storage.make_snapshot(node, b"reference")
     whole = Snapshot(bytes(5 << 20), storage.snapshot().metadata)

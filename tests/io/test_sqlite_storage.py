@@ -128,7 +128,7 @@ def test_crash_check_detects_wrong_reads_after_reopening(wrong, text):
         check_crashes(wrong)
 
 
-def test_save_uses_full_sync_only_with_must_sync(tmp_path):
+def test_save_sets_sqlite_synchronous_to_full_only_for_a_ready_with_must_sync(tmp_path):
     with SqliteStorage(tmp_path / "log") as log:
         for must_sync, level in ((False, 1), (True, 2)):
             log.save(Ready(hard_state=HardState(1, 0, 0), must_sync=must_sync))

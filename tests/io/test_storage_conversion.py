@@ -94,7 +94,7 @@ def test_conversion_preserves_application_tables(tmp_path):
     assert change(path, "SELECT number FROM mine") == [(7,)]
 
 
-def test_old_format_entry_query_fails_on_a_converted_file(tmp_path):
+def test_converted_file_makes_an_older_releases_query_for_log_entries_fail(tmp_path):
     assert_whole(path := write_old(tmp_path, 0), 0)
     change(path, "CREATE TABLE IF NOT EXISTS entry (idx, term, type, data)")
     with pytest.raises(sqlite3.OperationalError):

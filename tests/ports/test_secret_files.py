@@ -51,7 +51,7 @@ def test_permissions_decide_whether_a_secret_file_is_used_warned_about_or_refuse
     assert ["chmod 600" in line for line in warnings(caplog)] == [True] * (outcome == "warned")
 
 
-def test_the_chmod_command_in_the_error_is_shell_quoted(tmp_path):
+def test_a_world_writable_secret_file_raises_an_error_that_suggests_a_shell_quoted_chmod_command(tmp_path):
     path = tmp_path / "Ann's token"
     path.touch()
     path.chmod(0o666)
@@ -117,7 +117,7 @@ def test_no_token_is_accepted_while_the_token_file_is_unusable(tmp_path, caplog,
     assert (tokens.caller(OLD), bool(tokens.caller(NEW))) == (None, True)
 
 
-def test_a_mistake_in_one_line_neither_keeps_a_revoked_token_nor_locks_out_the_others(tmp_path, caplog):
+def test_a_malformed_line_in_a_token_file_neither_keeps_a_revoked_token_nor_disables_valid_tokens(tmp_path, caplog):
     path = tmp_path / "tokens"
     write_secret(path, f"gone admin {OLD}\nkept read {NEW}\n".encode())
     tokens = TokenFile(path)

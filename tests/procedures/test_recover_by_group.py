@@ -104,7 +104,7 @@ def test_recovery_does_not_choose_a_survivor_that_lacks_a_committed_entry(tmp_pa
 
 
 @pytest.mark.long
-def test_best_survivor_is_chosen_separately_for_each_group(tmp_path):
+def test_recovery_chooses_the_survivor_with_the_most_up_to_date_log_separately_for_each_group(tmp_path):
     async def scenario(cluster):
         await cluster.found({"a": [1, 2, 3, 4, 5], "b": [1, 2, 3, 4, 5], "c": [1, 2, 3]})
         for away, name in ((2, "a"), (1, "b")):

@@ -26,7 +26,7 @@ def test_install_script_enables_system_certificates_for_uv_by_variables_not_by_a
     assert done.stdout == "true true pip install --quiet --python python six\n"
 
 
-def test_no_command_runs_if_its_python_cannot_be_installed(tmp_path):
+def test_ci_python_wrapper_runs_no_command_if_the_requested_python_version_cannot_be_installed(tmp_path):
     done = run(tmp_path, ROOT / ".ci/python", "3.14", "echo", "it ran", micromamba="exit 1")
     assert (done.returncode, done.stdout) == (77, "")
 

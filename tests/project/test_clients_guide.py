@@ -14,7 +14,7 @@ from pyraft.service.config.settings import LOCAL_CLIENTS
 
 
 @pytest.mark.long
-def test_sync_and_async_workers_reach_the_node_and_the_leader_task_runs(tmp_path, monkeypatch):
+def test_documented_sync_and_async_clients_reach_a_service_whose_leader_only_task_runs(tmp_path, monkeypatch):
     address = f"127.0.0.1:{free_ports(1)[0]}"
     monkeypatch.setenv("PYRAFT_LISTEN", "127.0.0.1:0")
     monkeypatch.setenv("PYRAFT_CLIENT_LISTEN", address)

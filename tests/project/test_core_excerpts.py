@@ -68,7 +68,7 @@ def test_snapshot_made_in_a_thread_excludes_later_writes(node, storage):
     assert names["restore"](storage.snapshot()) == expected
 
 
-def test_commits_change_detects_a_conf_change_beyond_the_first_batch_of_entries(node, storage):
+def test_documented_code_detects_a_committed_conf_change_beyond_a_readys_batch_of_committed_entries(node, storage):
     names = run_block("docs/ready.md", "commits_change.py", NO_LIMIT=NO_LIMIT, EntryType=EntryType)
     pages = []
 

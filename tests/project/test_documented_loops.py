@@ -188,7 +188,7 @@ def test_durable_loop_keeps_its_entries_when_all_nodes_are_killed(tmp_path):
     assert run_until(1) == run_until(2)[:1]
 
 
-def test_members_replicate_and_answer_reads() -> None:
+def test_documented_ready_loop_replicates_a_proposal_to_all_members_and_answers_a_read_index() -> None:
     group = Group()
     group.leader.node.propose(b"written")
     group.leader.node.read_index(b"read")

@@ -165,7 +165,7 @@ def found_in(names, find):
     return {module: found for module in names if (found := find(module))}
 
 
-def test_core_imports_no_io_or_nondeterministic_module_beyond_the_listed_exceptions() -> None:
+def test_raft_core_imports_no_io_or_nondeterministic_module_unless_it_is_allowlisted() -> None:
     def from_outside(module):
         outside = imports(module) - set(CORE)
         return {imported.split(".")[0] for imported in outside} - DETERMINISTIC
@@ -209,7 +209,7 @@ def test_higher_layers_import_only_public_names_of_lower_layers() -> None:
     assert found_in(ABOVE, forbidden_imports) == {}
 
 
-def test_pyraft_io_imports_exactly_the_listed_internal_host_modules() -> None:
+def test_pyraft_io_imports_of_internal_host_modules_match_an_allowlist_exactly() -> None:
     imported = {name for module in ABOVE if outer_package(module) == "pyraft.io" for name in imports(module)}
     assert {name for name in imported if name.startswith("pyraft.host.")} - set(OPEN_MODULES) == HOST_PARTS
 

@@ -52,7 +52,7 @@ def run_in_one_shell(commands, directory):
 
 
 @pytest.mark.long
-def test_three_replicas_are_backed_up_and_restored_as_the_page_shows(tmp_path):
+def test_documented_commands_back_up_and_restore_three_local_replicas_with_the_documented_output(tmp_path):
     _, rest = (DOCS / "operating.md").read_text().split(f"### {RESTORE_HEADING}\n")
     restore, _ = rest.split("\n##", 1)
     steps = []

@@ -89,7 +89,7 @@ def test_mutants_of_changed_files_rotate_if_they_exceed_the_weekly_limit():
     assert {*weeks[0], *weeks[1]} == set(changed)
 
 
-def test_fallback_test_files_for_surviving_mutants_exist() -> None:
+def test_every_test_file_that_the_mutation_runner_tries_on_surviving_mutants_exists() -> None:
     files = [word for killer in fallback_killers([]) for word in killer.arguments if word.endswith(".py")]
     assert files
     assert [file for file in files if not (ROOT / file).is_file()] == []

@@ -52,5 +52,5 @@ def test_no_shell_block_in_the_docs_has_a_comment_or_an_unquoted_glob():
         ("```python\n# A comment.\n```", []),
     ],
 )
-def test_scan_flags_only_comments_and_unquoted_globs_in_shell_commands(text, expected):
+def test_docs_check_for_zsh_flags_only_comments_and_unquoted_globs_in_shell_commands(text, expected):
     assert misread_by_zsh(text) == expected

@@ -16,6 +16,6 @@ ConnectionResetError: [WinError 10054] closed by the remote host
 
 @pytest.mark.parametrize("prefix", ["", "2 | "])
 @pytest.mark.parametrize("change", [("proactor_events", "ours"), ("ConnectionReset", "Attribute")])
-def test_only_asyncios_connection_reset_traceback_is_filtered_from_the_output(prefix, change):
+def test_process_output_filter_removes_asyncios_connection_reset_traceback_and_keeps_other_tracebacks(prefix, change):
     other = RESET.replace(*change)
     assert without_resets(textwrap.indent(RESET + other + RESET, prefix)).strip() == other.strip()

@@ -103,11 +103,11 @@ def _v2(text: str) -> ConfChangeV2:
         pytest.param(Entry(term=128, index=2**14, data=bytes(128)), 3 + 4 + 3 + 128, id="larger numbers"),
     ],
 )
-def test_entries_encode_to_the_expected_sizes(entry: Entry, size: int) -> None:
+def test_encoded_size_and_encoding_length_of_sample_entries_match_pinned_byte_counts(entry: Entry, size: int) -> None:
     assert entry.encoded_size() == len(codec.encode_entry(entry)) == size
 
 
-def test_message_with_every_field_set_round_trips_through_the_expected_bytes() -> None:
+def test_message_with_every_field_set_encodes_to_pinned_protobuf_bytes_and_decodes_back() -> None:
     message = Message(
         type=MessageType.MsgStorageAppend,
         to=1,

@@ -53,7 +53,7 @@ def test_conf_change_single_round_trips_through_to_pb_and_from_pb(step: ConfChan
     assert from_pb(pb) == step
 
 
-def test_unset_fields_have_their_defaults() -> None:
+def test_from_pb_gives_unset_protobuf_fields_their_default_values() -> None:
     assert from_pb(raft_pb2.Message(type=raft_pb2.MsgApp, entries=[raft_pb2.Entry(Data=b"x")])) == Message(
         MessageType.MsgApp, entries=[Entry(data=b"x")]
     )

@@ -109,7 +109,7 @@ def test_check_replay_accepts_a_state_machine_that_blocks_apply_until_its_snapsh
     check_replay(LocksUntilEncoded, LocksUntilEncoded, requests, snapshots=True)
 
 
-def test_clock_dependence_is_reported_as_such_and_not_as_a_snapshot_bug():
+def test_check_replay_blames_a_clock_and_not_snapshots_if_a_state_machine_reads_the_time():
     with pytest.raises(DeterminismError, match="depends on a clock"):
         replay("fine", "clock", snapshots=True)
 

@@ -122,7 +122,9 @@ def test_restarts_flag_adds_restart_commands_and_count_options(tmp_path: Path) -
         "日本\n",
     ],
 )
-def test_every_listed_command_option_appears_in_some_script(many: str, feature: str) -> None:
+def test_generated_scripts_use_each_command_option_such_as_pre_vote_and_async_storage_writes(
+    many: str, feature: str
+) -> None:
     assert feature in many
 
 

@@ -24,5 +24,5 @@ def test_single_host_workload_applies_every_client_request() -> None:
     assert asyncio.run(served_client(600)) == 600 * 128
 
 
-def test_three_durable_hosts_apply_every_request(tmp_path):
+def test_three_host_workload_with_logs_on_disk_applies_every_request(tmp_path):
     assert asyncio.run(durable_group(tmp_path, 120)) == 120 * 128

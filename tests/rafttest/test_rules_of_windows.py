@@ -161,7 +161,7 @@ def test_reproduction_command_uses_no_posix_shell_syntax_on_windows(windows, mon
 
 
 @pytest.mark.slow
-def test_a_node_restarts_although_its_old_directory_cannot_be_renamed(monkeypatch):
+def test_simulated_node_restarts_after_power_loss_even_if_its_data_directory_cannot_be_renamed(monkeypatch):
     expected = loop_sim.run(1, program=Simulated(), seconds=0, pages=None)
     assert expected.counts["power losses"]
     refuse(monkeypatch, Path, "rename", lambda old, _: old.name.startswith("disk"))

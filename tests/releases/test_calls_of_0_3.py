@@ -179,7 +179,7 @@ async def test_query_raises_result_error_only_if_serialization_changes_the_meani
         await call(raft_cluster, Shelf, Shelf.price)
 
 
-def test_logged_command_gets_the_reply_of_the_protocol_version_active_at_its_index():
+def test_replaying_a_command_gives_the_reply_defined_by_the_protocol_version_active_at_its_log_index():
     schema = Service(Shelf).schema
     take, machine = schema.find(Shelf.take), Machine(schema)
     log = [begin("c", 1, 1), take.encode((), {}), LEVELS.request(2), take.encode((), {})]
@@ -198,7 +198,7 @@ def alone(tmp_path, **more):
 
 
 @pytest.mark.slow
-def test_capture_that_fails_in_a_thread_falls_back_to_the_event_loop(tmp_path, caplog):
+def test_snapshot_succeeds_on_the_event_loop_if_a_custom_capture_method_fails_in_a_worker_thread(tmp_path, caplog):
     database = sqlite3.connect(":memory:")  # sqlite3 refuses it to other threads
 
     class Counter(State):

@@ -321,7 +321,9 @@ def test_converted_state_equals_the_state_that_0_1_reaches_from_the_same_log(cas
 
 @long
 @pytest.mark.parametrize(("given", "source"), [((1, 2, 3), 3), ((1, 2), 2), ((3, 1), 3)])
-def test_source_log_is_chosen_by_last_term_not_by_length_or_commit_index(case, convert, given, source):
+def test_conversion_uses_the_log_with_the_highest_last_term_regardless_of_length_or_commit_index(
+    case, convert, given, source
+):
     directories = case("tails")
     convert(*(directories[id] for id in given))
     assert "acknowledged" in as_it_was(directories[source])["keys"]

@@ -70,7 +70,7 @@ def test_manual_programs_import_the_pyraft_that_is_under_test(reader):
 
 
 @pytest.mark.parametrize("program", variants(listed.PROGRAMS), ids=str)
-def test_program_of_a_released_manual_still_runs_with_the_expected_output(reader, program):
+def test_example_program_in_an_old_releases_manual_still_runs_and_prints_its_recorded_output(reader, program):
     if program.needs:
         pytest.importorskip(program.needs)
     for name, number in program.saved.items():

@@ -16,7 +16,7 @@ from rafttest.etcd.interop.invariants import ViolationError
         ("rafttest.etcd.interop.invariants", "InvariantError", "ViolationError"),
     ],
 )
-def test_old_name_is_an_alias_of_the_new_one(module, old, new):
+def test_renamed_function_or_class_is_still_available_under_its_old_name(module, old, new):
     assert resolve_name(f"{module}:{old}") is resolve_name(f"{module}:{new}")
 
 

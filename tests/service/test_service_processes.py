@@ -74,7 +74,7 @@ def test_a_service_keeps_its_state_across_restarts_and_refuses_a_second_start_or
 
 
 @pytest.mark.long
-def test_a_start_that_fails_leaves_nothing_open(tmp_path):
+def test_a_service_that_fails_to_start_leaves_nothing_open_and_can_be_started_again(tmp_path):
     async def main():
         async with Service(Shop, settings=local(tmp_path / "other")) as other:
             settings = local(tmp_path)

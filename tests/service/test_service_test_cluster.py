@@ -105,7 +105,7 @@ def test_the_host_simulator_detects_a_nondeterministic_state_machine_by_replay()
     assert re.search(r"H1.*the replay differs first at b'a b c d", str(violation))
 
 
-def test_a_state_class_that_cannot_be_imported_is_refused_unless_replay_is_off():
+def test_start_cluster_refuses_a_state_class_that_cannot_be_imported_unless_given_replay_false():
     class Local(State):
         pass
 

@@ -34,11 +34,11 @@ def test_cluster_serves_after_all_nodes_restart_at_new_addresses(serve):
     serve("xy", "xy")
 
 
-def test_unmoved_nodes_ignore_wrong_peer_addresses_given_at_restart(serve):
+def test_nodes_restarted_at_their_old_addresses_serve_even_if_given_wrong_peer_addresses(serve):
     serve("ab", "ab")
     serve("ay", "xb")
 
 
-def test_node_restarted_at_a_new_address_with_join_dials_stored_peer_addresses_instead_of_given_ones(serve):
+def test_node_rejoining_from_a_new_address_uses_its_stored_peer_addresses_and_ignores_wrong_given_ones(serve):
     serve("ab", "ab")
     serve("ab", "xy", join=True)

@@ -54,7 +54,7 @@ def test_node_started_on_another_nodes_data_directory_exits_1(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_a_signal_ends_the_node_without_an_error(tmp_path, number):
+def test_sigterm_or_sigint_makes_the_node_exit_0_without_logging_an_error(tmp_path, number):
     with Processes(tmp_path, 1) as nodes:
         nodes.start(1)
         nodes.running[1].send_signal(number)

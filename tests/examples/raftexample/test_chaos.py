@@ -114,14 +114,18 @@ def loaded(fault: str) -> Load:
 
 class TestLoad:
     @pytest.mark.parametrize("fault", ["none", "refuses and means it", "fails late"])
-    def test_load_generator_reports_no_consistency_violation_for_a_correct_store(self, fault: str) -> None:
+    def test_load_generator_reports_no_violation_if_requests_only_succeed_get_refused_or_end_unknown(
+        self, fault: str
+    ) -> None:
         load = loaded(fault)
         assert load.violations == []
         assert (load.counts.refused > 0) == (fault == "refuses and means it")
         assert (load.counts.unknown > 0) == (fault == "fails late")
 
     @pytest.mark.parametrize("fault", ["loses writes", "refuses and does it", "lags behind"])
-    def test_load_generator_reports_consistency_violations_for_a_faulty_store(self, fault: str) -> None:
+    def test_load_generator_detects_lost_writes_stale_reads_and_refused_writes_that_took_effect(
+        self, fault: str
+    ) -> None:
         assert loaded(fault).violations
 
     def test_load_generator_reraises_the_exception_of_a_crashed_client(self) -> None:
@@ -136,7 +140,7 @@ class TestLoad:
         asyncio.run(work())
 
     @pytest.mark.parametrize("fault", ["loses writes", "refuses and does it", "lags behind"])
-    def test_final_check_detects_lost_or_wrongly_applied_writes_in_a_write_only_load(self, fault: str) -> None:
+    def test_reading_all_keys_after_a_write_only_load_detects_lost_or_wrongly_applied_writes(self, fault: str) -> None:
         async def work() -> Load:
             rng = random.Random(7)
             load = Load(MemoryStore(fault, rng), lambda: [1, 2], rng)

@@ -73,7 +73,7 @@ async def talking(lane: Lane) -> AsyncIterator[Talk]:
 
 
 class TestLinks:
-    def test_cut_link_delays_data_in_one_direction_only(self) -> None:
+    def test_link_cut_in_one_direction_holds_that_data_until_healed_and_passes_the_other_direction(self) -> None:
         async def scenario() -> None:
             async with talking(Lane.MESSAGES) as talk:
                 with talk.links.cut([(1, 2)]):
@@ -146,7 +146,7 @@ class TestRivals:
             ),
         ],
     )
-    def test_checker_of_contended_keys_accepts_only_linearizable_histories(
+    def test_history_checker_accepts_operations_on_a_shared_key_only_if_they_are_linearizable(
         self, contest: Contest, is_right: bool
     ) -> None:
         assert (check_contest(contest) == "") == is_right

@@ -170,7 +170,9 @@ def test_backup_follows_the_umask_and_warns_if_that_widens_the_file_permissions(
 @pytest.mark.slow
 @pytest.mark.skipif(not os.path.exists("/dev/full"), reason="needs /dev/full")
 @pytest.mark.parametrize("redirection", ["2>/dev/full", "2>&-"])
-def test_a_warning_that_cannot_be_written_changes_neither_output_nor_status(ctl, endpoints, monkeypatch, redirection):
+def test_ctl_output_and_exit_code_are_unchanged_if_a_warning_cannot_be_written_to_stderr(
+    ctl, endpoints, monkeypatch, redirection
+):
     monkeypatch.delenv("PYTHONUNBUFFERED", raising=False)
     ctl("put", "unheard", "v" * 99)
     command = [sys.executable, "-m", "examples.raftexample", "ctl", "--endpoints", endpoints, "scan", "unheard"]
@@ -206,7 +208,7 @@ def test_ctl_stops_reading_and_refuses_its_input_at_64_mib(ctl, monkeypatch, wor
     assert (code, "input is too large" in said, sys.stdin.buffer.tell()) == (3, True, 64 << 20)
 
 
-def test_the_first_ctrl_c_ends_the_wait_for_input_and_writes_nothing(ctl, monkeypatch):
+def test_one_ctrl_c_while_put_reads_stdin_exits_130_and_stores_no_key(ctl, monkeypatch):
     class Terminal(io.BytesIO):
         def read(self, size=-1):
             signal.raise_signal(signal.SIGINT)
@@ -264,7 +266,7 @@ def test_get_distinguishes_a_proxys_own_404_from_a_missing_key(endpoints, has_ro
 
 
 @pytest.mark.long
-def test_local_cluster_writes_recordings_to_the_working_directory_but_imports_no_module_from_there(tmp_path):
+def test_local_command_saves_node_recordings_in_the_working_directory_but_imports_no_module_from_it(tmp_path):
     (tmp_path / "examples.py").write_text("raise SystemExit(9)")
     port, peer_port = map(str, free_ports(2))
     command = [sys.executable, "-P", "-m", "examples.raftexample", "local", "-n", "1", "--record", "recordings"]

@@ -63,7 +63,9 @@ def test_get_returns_the_value_after_put_and_404_after_delete(tmp_path: Path) ->
         ("/a+b", "/a%20b", False),
     ],
 )
-def test_a_key_is_the_path_byte_for_byte(tmp_path: Path, one: str, other: str, same: bool) -> None:
+def test_key_is_the_percent_decoded_url_path_without_any_normalization(
+    tmp_path: Path, one: str, other: str, same: bool
+) -> None:
     async def scenario() -> None:
         async with serving(tmp_path) as ask:
             assert (await ask("PUT", one, b"value"))[0] == 204
@@ -318,7 +320,7 @@ def test_put_to_a_full_store_gets_507_until_space_is_freed(tmp_path: Path) -> No
 
 
 @pytest.mark.long
-def test_slow_uploads_do_not_block_requests_that_arrive_whole(tmp_path: Path) -> None:
+def test_slow_uploads_do_not_block_a_put_whose_body_arrives_with_its_headers(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with serving(tmp_path) as ask:
             port = ask.node.client_port

@@ -190,7 +190,9 @@ def test_fast_path_ends_refused_or_interrupted_uploads_like_aiohttp(
 
 
 @pytest.mark.slow
-def test_upload_deadline_is_not_reset_on_fallback_to_aiohttp(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stalled_upload_gets_408_at_its_original_deadline_after_falling_back_to_aiohttp(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def scenario() -> None:
         async with serving(tmp_path) as ask:
             wire = Wire(ask.node._clients._make())
@@ -219,7 +221,7 @@ def test_upload_aborted_by_the_client_stops_counting_as_active_and_writes_no_key
 
 
 @pytest.mark.slow
-def test_cached_request_headers_are_reparsed_only_if_a_header_other_than_content_length_changes(
+def test_connection_reparses_request_headers_only_if_one_other_than_content_length_changes(
     tmp_path: Path, steps: list[str]
 ) -> None:
     async def scenario() -> None:
@@ -245,7 +247,7 @@ def test_cached_request_headers_are_reparsed_only_if_a_header_other_than_content
 
 
 @pytest.mark.slow
-def test_fast_path_answers_like_aiohttp_after_caching_headers(tmp_path: Path) -> None:
+def test_fast_path_answers_like_aiohttp_when_a_request_differs_slightly_from_earlier_ones(tmp_path: Path) -> None:
     write, read = request("PUT /a", "value"), request("GET /a")
     lengths = (b"05", b"0000005", b"00000005", b"5 ", b" 5", b"+5", b"-5", b"5,5", b"0x5", b"", b"4", b"6", b"0")
     lengths += (b"5\r\nContent-Length: 5", b"5\r\nTransfer-Encoding: chunked", b"5\r\n 5", b"5\n", b"5_0", b"\xb2")
@@ -264,7 +266,7 @@ def test_fast_path_answers_like_aiohttp_after_caching_headers(tmp_path: Path) ->
 
 
 @pytest.mark.slow
-def test_a_token_is_checked_for_each_request(tmp_path: Path, steps: list[str]) -> None:
+def test_auth_token_is_checked_again_for_each_request_on_one_connection(tmp_path: Path, steps: list[str]) -> None:
     token = "t" * 20
     whole = request("PUT /a", "value", f"Authorization: Bearer {token}\r\n")
 

@@ -307,9 +307,7 @@ def test_acknowledged_writes_survive_a_kill_and_restart(
     complete(run())
 
 
-def test_sigterm_stops_a_node_that_is_still_waiting_to_open_its_group(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_sigterm_makes_a_node_exit_0_while_its_startup_hangs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def wait_for_ever(*_: object, **__: object) -> None:
         os.kill(os.getpid(), signal.SIGTERM)
         await asyncio.sleep(3600)

@@ -93,7 +93,7 @@ def encoded(conditions: list[tuple[str, bytes, int, bytes]], writes: dict[bytes,
 
 
 @given(COMMANDS, st.integers(0, 30), KEYS, st.integers(1, 4))
-def test_store_matches_the_model_on_random_commands_across_a_snapshot(
+def test_store_matches_a_reference_model_on_random_commands_across_a_snapshot_restore(
     commands: list[tuple[list[tuple[str, bytes, int, bytes]], dict[bytes, bytes | None]]],
     moved_at: int,
     prefix: bytes,
@@ -242,7 +242,7 @@ def test_malformed_snapshot_is_refused_and_changes_nothing(data: bytes) -> None:
     assert store.get(b"key") == (b"key", b"value", 2)
 
 
-def test_replaying_a_format_1_log_gives_the_same_state_whichever_snapshot_it_starts_from() -> None:
+def test_replaying_a_log_in_the_oldest_store_format_gives_the_same_state_from_any_snapshot() -> None:
     def old(operation: int, key: bytes, value: bytes = b"") -> bytes:
         return struct.pack(">BI", operation, len(key)) + key + value
 

@@ -382,7 +382,9 @@ def test_write_with_several_if_match_etags_is_applied_once(tmp_path):
 
 @pytest.mark.long
 @pytest.mark.parametrize(("own", "is_ended"), [(0, False), (4, False), (40, True)])
-def test_watch_fails_only_if_changes_to_its_own_keys_exceed_the_history_limit(tmp_path, monkeypatch, own, is_ended):
+def test_lagging_watch_fails_only_if_its_own_keys_changed_more_often_than_the_store_retains_changes(
+    tmp_path, monkeypatch, own, is_ended
+):
     monkeypatch.setattr(history, "MAX_EVENTS", 10)
     monkeypatch.setattr(watches, "MAX_EVENTS", 10)
     keys = [key for number in range(40) for key in [b"other", b"quiet/%d" % number][: 1 + (number < own)]]

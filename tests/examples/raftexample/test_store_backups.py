@@ -236,7 +236,9 @@ def test_export_still_includes_a_key_that_is_deleted_while_the_export_streams(tm
 
 
 @pytest.mark.slow
-def test_backup_reads_all_keys_from_one_export_stream_which_raises_if_truncated(tmp_path, ctl, file, monkeypatch):
+def test_backup_gets_all_keys_from_one_export_and_the_client_raises_on_a_truncated_export(
+    tmp_path, ctl, file, monkeypatch
+):
     async def export(cluster):
         async with Client(cluster.urls()) as client:
             await client.export(1)

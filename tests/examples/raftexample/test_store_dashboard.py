@@ -77,7 +77,9 @@ def test_dashboard_shows_the_role_and_lag_of_members(page: Browser, cluster: Sto
     assert page.run(row(4, ".term")) == "\N{EN DASH}"
 
 
-def test_member_rows_offer_only_applicable_actions(page: Browser, cluster: StoreCluster) -> None:
+def test_dashboard_offers_each_member_only_the_buttons_that_its_role_and_state_allow(
+    page: Browser, cluster: StoreCluster
+) -> None:
     cluster.lead(2)
     until(page, text("#leader"), "Node 2")
     shown = "[...document.querySelectorAll(`tr[data-id='%d'] button:not([hidden])`)].map((one) => one.textContent)"

@@ -51,7 +51,7 @@ def test_environment_values_tolerate_quotes_whitespace_and_case(form):
     assert parse([], {f"RAFTEXAMPLE_{name}": form.format(text) for name, text in typed.items()}) == expected
 
 
-def test_existing_data_dir_named_tilde_and_cluster_name_with_a_trailing_space_are_used_with_warnings(tmp_path, caplog):
+def test_existing_dir_literally_named_tilde_and_trailing_space_in_cluster_name_are_kept_with_warnings(tmp_path, caplog):
     assert parse(["--data-dir=~/raft"], {}).data_dir == tmp_path / "raft"
     Path("~/raft/snapshots").mkdir(parents=True)
     settings = parse(["--data-dir=~/raft", "--cluster-name=ours \r"], {})

@@ -154,13 +154,13 @@ async def is_let_in(cluster: StoreCluster, folder: Path, who: Who, caplog: pytes
         return False
 
 
-def test_permission_table_lists_exactly_the_tested_callers_and_requests() -> None:
+def test_documented_permission_table_lists_exactly_the_tested_callers_and_requests() -> None:
     assert [row[0] for row in ROWS] == list(WHO)
     assert HEAD[1:] == [*REQUESTS, AS_NODE]
 
 
 @pytest.mark.parametrize(("who", "what", "cell"), CELLS, ids=[f"{who}: {what}" for who, what, _ in CELLS])
-def test_access_of_each_caller_matches_the_permission_table(
+def test_access_of_each_caller_matches_the_documented_permission_table(
     secured: StoreCluster, folder: Path, who: str, what: str, cell: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     assert cell in ("yes", "no")
@@ -265,7 +265,7 @@ def test_connections_without_a_tls_handshake_do_not_block_other_clients(secured:
 
 
 @pytest.mark.slow
-def test_unread_bytes_counts_buffered_output_under_tls(folder: Path) -> None:
+def test_unread_bytes_counts_output_that_a_tls_client_has_not_read_yet(folder: Path) -> None:
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     context.load_cert_chain(folder / "certs" / "node-1.pem", folder / "certs" / "node-1.key")
     trusting = ssl.create_default_context(cafile=folder / "certs" / "ca.pem")

@@ -168,7 +168,7 @@ class TestDigest:
 
 
 @pytest.mark.parametrize(("count", "size"), [(256, 10), (700, 10), (300, 5000)])
-def test_multi_slice_snapshot_restores_all_keys_and_history(count: int, size: int) -> None:
+def test_snapshot_of_hundreds_of_keys_restores_all_keys_and_their_change_history(count: int, size: int) -> None:
     store, copy = Store(), Store()
     for number in range(count):
         reply(store, command(put(b"%d" % number, random.randbytes(size))))

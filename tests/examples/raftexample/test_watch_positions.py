@@ -28,7 +28,7 @@ def apply_at_once(ask, pairs):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("value", "count"), [(b"", 8), (b"x" * 3000, 3)], ids=["by number", "by size"])
-def test_idle_watch_sends_the_current_revision_each_time_other_keys_fill_an_eighth_of_the_history(
+def test_idle_watch_reports_progress_whenever_unwatched_writes_fill_an_eighth_of_the_change_history(
     tmp_path, value, count
 ):
     async def scenario():
@@ -51,7 +51,7 @@ def test_idle_watch_sends_the_current_revision_each_time_other_keys_fill_an_eigh
 
 
 @pytest.mark.slow
-def test_watch_replaying_past_changes_to_other_keys_sends_progress_revisions_at_fixed_intervals(tmp_path, monkeypatch):
+def test_watch_reports_progress_at_fixed_intervals_while_it_skips_past_changes_to_unwatched_keys(tmp_path, monkeypatch):
     monkeypatch.setattr(watches, "MAX_CHANGES", 1)
 
     async def scenario():
@@ -64,7 +64,7 @@ def test_watch_replaying_past_changes_to_other_keys_sends_progress_revisions_at_
 
 
 @pytest.mark.slow
-def test_idle_watch_sends_a_resumable_revision_when_its_last_revision_is_compacted(tmp_path):
+def test_idle_watch_sends_its_client_a_newer_revision_to_resume_from_when_the_last_one_is_compacted(tmp_path):
     async def scenario():
         async with serving(tmp_path) as ask, Client({1: ask.base}) as client:
             async with aclosing(client.watch(1, "quiet")) as watch:

@@ -205,7 +205,7 @@ def test_new_membership_change_can_keep_a_voter_that_an_unfinished_change_would_
     assert [goal.voters for goal in goals] == [{1, 3, 5}]
 
 
-def test_meta_group_member_opens_its_shards_from_the_local_slot_map() -> None:
+def test_node_that_replicates_the_slot_map_opens_its_shards_without_reaching_another_node() -> None:
     async def scenario() -> None:
         routes: Any = Routes(["127.0.0.1:1"])
         meta = Meta()

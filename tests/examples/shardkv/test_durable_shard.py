@@ -143,7 +143,7 @@ def test_shard_size_limit_applies_until_the_upgrade_to_feature_level_2(monkeypat
         give(shard, LEVELS.request(4))
 
 
-def test_paging_through_one_hash_bucket_scans_a_bounded_part_of_the_slot_per_page(monkeypatch):
+def test_copying_a_sparse_subset_of_a_slots_records_scans_a_bounded_number_of_bytes_per_page(monkeypatch):
     monkeypatch.setattr(records, "_MAX_PASSED_BYTES", 10_000)
     source, copy = records.Records(), records.Records()
     for number in range(500):

@@ -46,7 +46,9 @@ def test_disabled_faults_are_not_injected() -> None:
 
 
 @pytest.mark.long
-def test_each_common_fault_has_an_observable_effect_in_the_simulation(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_each_fault_type_shared_with_other_simulators_takes_effect_in_the_shardkv_simulation(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     seen = watch_effects(monkeypatch)
     own = tuple(name for name in FAULTS if name not in COMMON_FAULTS)
     with_all = (seed for seed in range(10_000) if set(Run(seed, own).faults) == COMMON_FAULTS.keys())

@@ -58,7 +58,7 @@ def test_cancelled_rebalancing_move_is_not_restarted() -> None:
     assert not meta.map.moves
 
 
-def test_groups_that_join_while_slots_move_get_their_share_later() -> None:
+def test_groups_that_join_during_slot_moves_end_up_with_equal_numbers_of_slots() -> None:
     meta = founded("1")
     give(meta, "0 join 1")
     give(meta, "0 join 1")
@@ -126,7 +126,7 @@ def test_command_with_an_outdated_map_version_is_refused() -> None:
         give(meta, f"{version} move 2 2")
 
 
-def test_duplicate_end_of_move_report_does_not_end_a_later_move() -> None:
+def test_repeated_completion_report_of_a_slot_move_does_not_end_a_later_move_of_that_slot() -> None:
     meta = founded("1 1")
     give(meta, "0 move 0 2")
     number = meta.map.moves[0].number
@@ -162,7 +162,7 @@ def test_slots_are_spread_evenly_with_the_fewest_moves(homes: list[int], groups:
     assert len(moves) == len(homes) - kept
 
 
-def test_group_keeps_departing_members_until_its_latest_membership_change_settles() -> None:
+def test_slot_map_lists_a_groups_departing_members_until_its_latest_membership_change_completes() -> None:
     meta = founded("1,2,3")
     number = give(meta, "0 members 1 1,2,4")
     group = meta.map.groups[1]
@@ -246,7 +246,7 @@ def test_leaders_are_spread_over_the_nodes() -> None:
     assert spread_leaders(upgraded("1,2,3 1,2,3 1 1,2,3 1,2,3").map) == {3: 1, 1: 2, 2: 3, 4: 1, 5: 2, 0: 3}
 
 
-def test_begin_command_advances_the_map_version_once_per_restore_from_feature_level_3_on() -> None:
+def test_slot_map_version_jumps_ahead_once_per_backup_restore_from_feature_level_3_on() -> None:
     meta = upgraded("1,2,3")
     with pytest.raises(RefusedError, match="expected VERSION"):
         give(meta, "0 begin first 1000")
@@ -259,7 +259,7 @@ def test_begin_command_advances_the_map_version_once_per_restore_from_feature_le
         check_command(b"0 begin third 3000")
 
 
-def test_node_cannot_be_added_until_it_reports_the_feature_level_of_the_map() -> None:
+def test_node_cannot_be_added_to_a_group_until_it_reports_support_for_the_clusters_feature_level() -> None:
     meta = upgraded("1,2,3")
     meta.apply([Request(1, 1, LEVELS.request(3))])
     with pytest.raises(RefusedError, match="node 4 has not reported level 3"):

@@ -64,7 +64,7 @@ def test_slot_moves_to_a_group_without_a_quorum_do_not_block_other_moves(timeout
     run(scenario())
 
 
-def test_unexpected_mover_error_is_reported_to_the_failure_callback() -> None:
+def test_unexpected_exception_while_moving_slots_is_passed_to_the_failure_callback() -> None:
     """The background task that moves hash slots between shard groups raises an unexpected exception.
 
     If it died silently, slot moves would wait for ever on a node that looks healthy.
@@ -124,7 +124,7 @@ def test_shard_group_that_has_no_quorum_and_owns_no_slot_can_be_removed_from_the
     assert routes.shard.running() == 2**SLOTS - 1
 
 
-def test_move_of_a_frozen_slot_is_not_rolled_back_while_its_receiver_has_no_quorum() -> None:
+def test_slot_move_is_not_rolled_back_if_its_source_stopped_writes_and_its_destination_has_no_quorum() -> None:
     """A hash slot is moving from shard group 2 to group 1, and group 2 has already stopped accepting writes to it.
     Group 1 has lost its quorum and is told to leave the cluster. It may have taken over the slot and acknowledged
     writes before that. The move must stay pending, because giving the slot back to group 2 could lose those writes.
@@ -136,7 +136,7 @@ def test_move_of_a_frozen_slot_is_not_rolled_back_while_its_receiver_has_no_quor
     assert routes.shard.status(7) is SlotStatus.MIGRATING
 
 
-def test_move_of_an_unowned_slot_is_not_rolled_back_if_the_receiver_owns_the_previous_slot() -> None:
+def test_assigning_an_unowned_slot_to_a_failed_group_is_not_undone_if_it_owns_the_preceding_slot() -> None:
     """Hash slots that have no owner yet are being assigned to shard group 1, which loses its quorum and is told to
     leave the cluster. Slot 7 is recorded as assigned and slot 8 is not, but group 1 may already hold an empty slot 8. A
     key scan continues from one slot into the next if the same group holds both. If another group stored keys in slot 8,
@@ -149,6 +149,6 @@ def test_move_of_an_unowned_slot_is_not_rolled_back_if_the_receiver_owns_the_pre
     assert meta.map.owners[:9] == (*[2] * 7, 1, META)
 
 
-def test_next_step_reports_a_move_as_undone_once_its_source_has_rolled_it_back() -> None:
+def test_slot_move_counts_as_undone_once_its_source_group_has_rolled_it_back() -> None:
     source, receiver = View(SlotStatus.RUNNING, 6, 0, b""), View(SlotStatus.IMPORTING, 5, 0, b"")
     assert next_step(5, True, source, receiver, 0) is Next.UNDONE

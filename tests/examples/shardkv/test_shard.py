@@ -46,7 +46,7 @@ def owning(*slots: int) -> Shard:
         pytest.param([(Kind.DELETE, b""), (Kind.PUT, b""), (Kind.DELETE, b"")], [b"0", b"", b"1"], None, id="delete"),
     ],
 )
-def test_put_add_append_and_delete_return_their_replies_and_update_the_value(
+def test_writes_update_the_value_and_add_returns_the_sum_append_the_length_and_delete_the_count(
     operations: list[tuple[Kind, bytes]], replies: list[bytes], value: bytes | None
 ) -> None:
     shard = owning(SLOT)
@@ -132,7 +132,7 @@ def test_random_commands_never_raise_and_the_state_survives_a_snapshot(
         assert (copy.digest(), copy.size()) == (shard.digest(), shard.size())
 
 
-def test_slot_move_page_with_the_largest_records_fits_max_request_bytes() -> None:
+def test_requests_that_move_a_slot_fit_max_request_bytes_even_with_the_largest_keys_and_values() -> None:
     shard = owning(SLOT)
     longest = [KEY.ljust(MAX_KEY_BYTES - 1, b"x") + last for last in (b"1", b"2")]
     few = [KEY + b"%d" % number for number in range(9)]
@@ -225,7 +225,7 @@ def test_truncated_snapshot_is_refused(cut: int) -> None:
         Shard().install(shard.capture()()[:cut])
 
 
-def test_record_pages_bring_a_copy_up_to_date_even_if_reordered_or_repeated() -> None:
+def test_copying_records_in_pages_gives_an_equal_copy_even_if_pages_are_reordered_or_repeated() -> None:
     source, copy = Records(), Records()
     for number in range(100):
         source.put(b"%d" % number, bytes(PAGE_BYTES // 20))

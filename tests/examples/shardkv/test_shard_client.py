@@ -298,7 +298,7 @@ def test_failed_batch_gets_status_unknown_only_if_it_already_applied_a_write(fir
     run(scenario())
 
 
-def test_unserved_write_with_a_client_token_gets_status_unknown() -> None:
+def test_write_with_a_deduplication_token_gets_grpc_status_unknown_if_the_node_cannot_serve_it() -> None:
     """A write that carries a deduplication token may be a retry.
 
     A node that cannot serve it does not know whether an earlier attempt was applied, so it must report the outcome as
@@ -328,7 +328,7 @@ def test_batch_whose_replies_exceed_the_size_limit_gets_invalid_argument() -> No
     run(scenario())
 
 
-def test_closing_routes_also_closes_connections_to_a_just_removed_group() -> None:
+def test_closing_a_client_ends_its_connections_to_a_shard_group_that_was_just_removed() -> None:
     async def scenario() -> None:
         async with Routes(["127.0.0.1:1"]) as routes:
             routes.map = OneGroup().map

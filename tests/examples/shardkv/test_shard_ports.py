@@ -64,7 +64,7 @@ async def is_served(port, credentials=None):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_secured", [False, True])
-def test_tls_node_secures_its_grpc_port_with_grpc_tls_and_otherwise_warns(
+def test_tls_node_requires_certificates_on_its_grpc_port_with_the_grpc_tls_flag_and_warns_without_it(
     tmp_path, caplog, capsys, monkeypatch, is_secured
 ):
     monkeypatch.setattr(serve, "tune_garbage_collector", lambda: None)
@@ -104,7 +104,7 @@ def test_unauthenticated_ports_are_detected_from_the_serve_flags(given, has_tls,
     assert open_ports.find_and_warn(serve._parser().parse_args(["--id=1", *given.split()]), has_tls) == found
 
 
-def test_node_that_does_not_report_its_open_ports_is_listed_as_unknown():
+def test_status_shows_unknown_for_a_node_that_does_not_report_whether_its_ports_are_unauthenticated():
     old = Report.decode(b'{"node": 1, "problem": "", "note": "", "groups": {}, "refusals": {}}')
     seen = Survey({1: old, 2: Report.decode(Report(2, open_ports=[]).encode())})
     assert list(seen.open_ports()) == ["unknown: node 1 has not said whether its ports are open"]
@@ -217,7 +217,7 @@ def test_grpc_streams_with_a_shared_secret_pass_the_conformance_check_for_authen
     run_for(check_streams(lambda node: GrpcStreams(secret.for_node(node)), authenticated=True))
 
 
-def test_grpc_listen_refuses_a_secret_that_is_not_bound_to_a_node():
+def test_grpc_listen_raises_value_error_for_a_shared_secret_without_a_node_identity():
     with pytest.raises(ValueError, match="for_node"):
         run_for(GrpcStreams(Secret(Secret.generate())).listen("127.0.0.1:0", asyncio.Protocol))
 
@@ -242,7 +242,7 @@ def freeze(slot, number, to):
         (1, freeze(1, 8, 2), NotServedError),
     ],
 )
-def test_slot_move_step_is_refused_unless_it_matches_a_move_in_the_map(group, order, error):
+def test_shard_refuses_a_slot_move_command_unless_the_slot_map_lists_a_matching_move(group, order, error):
     found = ClusterMap(version=7, owners=(1, 1), moves={0: Move(5, 2)})
     with pytest.raises(error) if error else nullcontext():
         check_order(found, group, order.encode())
@@ -250,7 +250,7 @@ def test_slot_move_step_is_refused_unless_it_matches_a_move_in_the_map(group, or
 
 @pytest.mark.slow
 @pytest.mark.parametrize("has_tls", [False, True])
-def test_client_may_request_a_slot_move_but_its_direct_freeze_and_drop_commands_are_refused(tmp_path, has_tls):
+def test_client_may_request_a_slot_move_but_may_not_freeze_or_drop_a_slot_itself(tmp_path, has_tls):
     authority = trustme.CA()
     tls, own = (files(tmp_path, name, authority) if has_tls else None for name in ("node-1", "operator"))
     peer, server = (f"127.0.0.1:{port}" for port in free_ports(2))

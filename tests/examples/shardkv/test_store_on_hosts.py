@@ -240,7 +240,9 @@ def test_new_group_can_include_a_node_that_belongs_to_no_other_group(tmp_path: P
 
 
 @pytest.mark.slow
-def test_client_put_get_append_delete_and_add_return_the_expected_results(tmp_path: Path) -> None:
+def test_client_reads_back_puts_and_gets_length_from_append_sum_from_add_and_existence_from_delete(
+    tmp_path: Path,
+) -> None:
     async def scenario() -> None:
         async with store(tmp_path, 1) as (_, routes):
             await routes.change("join 1 1")
@@ -375,7 +377,7 @@ def test_full_disk_on_a_node_blocks_writes_only_while_that_node_is_the_leader(tm
 
 
 @pytest.mark.long
-def test_group_added_on_a_dead_node_can_leave_without_data_loss(
+def test_shard_group_created_on_a_dead_node_can_be_removed_from_the_cluster_without_data_loss(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def scenario() -> None:

@@ -31,7 +31,7 @@ def test_supported_returns_the_lowest_feature_level_that_any_member_announces() 
     play(scenario)
 
 
-def test_announcement_is_dropped_when_its_node_restarts_or_closes_the_group() -> None:
+def test_announced_feature_levels_are_forgotten_when_their_node_restarts_or_closes_the_group() -> None:
     async def scenario(hosts: Hosts) -> None:
         await hosts.start_all("main")
         await hosts.lead(1)
@@ -56,7 +56,7 @@ def test_announcement_is_dropped_when_its_node_restarts_or_closes_the_group() ->
     play(scenario)
 
 
-def test_supported_level_includes_a_node_that_is_being_added() -> None:
+def test_node_that_is_being_added_lowers_the_feature_level_that_its_group_supports() -> None:
     async def scenario(hosts: Hosts) -> None:
         await hosts.start(1, "main")
         group = hosts.group(1)

@@ -92,7 +92,7 @@ def test_requests_are_resent_in_their_original_order() -> None:
 
 
 @pytest.mark.parametrize("is_given_up", [False, True], ids=["answered", "given up"])
-def test_outbox_sends_in_order_and_never_resends_answered_or_abandoned_requests(is_given_up: bool) -> None:
+def test_requests_are_sent_in_order_and_never_resent_once_answered_or_abandoned(is_given_up: bool) -> None:
     async def scenario() -> None:
         process = Process(GroupOptions(batch_bytes=60))
         outbox = process.outbox
@@ -186,7 +186,7 @@ def test_pending_request_is_resent_in_a_new_session_after_its_session_is_lost() 
     run(scenario())
 
 
-def test_after_session_loss_a_request_no_longer_depends_on_an_already_answered_request() -> None:
+def test_losing_a_session_drops_a_requests_ordering_constraint_if_its_predecessor_was_answered() -> None:
     async def scenario() -> None:
         process = Process()
         outbox = process.outbox
@@ -230,7 +230,7 @@ def test_sent_request_gets_its_reply_from_an_installed_snapshot_or_fails_if_its_
     run(scenario())
 
 
-def test_requests_fail_unsent_if_the_outcome_of_their_predecessor_is_unknown() -> None:
+def test_requests_ordered_after_a_request_of_unknown_outcome_fail_without_being_sent() -> None:
     async def scenario() -> None:
         process = Process()
         sent = process.outbox.add(b"first")
@@ -254,7 +254,9 @@ def test_requests_fail_unsent_if_the_outcome_of_their_predecessor_is_unknown() -
         pytest.param(Refusal.REPLY_FORGOTTEN, SessionExpiredError, "may have been applied", id="a forgotten reply"),
     ],
 )
-def test_each_refusal_fails_the_request_with_its_own_error(outcome: Outcome, error: type[Exception], text: str) -> None:
+def test_refused_request_raises_term_changed_error_or_session_expired_error_according_to_the_reason(
+    outcome: Outcome, error: type[Exception], text: str
+) -> None:
     async def scenario() -> None:
         process = Process()
         request = process.outbox.add(b"x", term=3)

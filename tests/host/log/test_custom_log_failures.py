@@ -28,7 +28,7 @@ class FullLog:
 @pytest.mark.parametrize(
     ("attributes", "place"), [({"place": Path("node.log")}, "node.log"), ({"place": None}, "None"), ({}, "FullLog")]
 )
-def test_a_store_failure_raises_log_error_even_if_its_place_attribute_is_not_a_string(attributes, place):
+def test_custom_log_store_failure_raises_log_error_even_if_the_store_gives_no_string_as_its_location(attributes, place):
     async def scenario():
         store, failures = FullLog(), []
         vars(store).update(attributes)

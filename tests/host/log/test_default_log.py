@@ -66,7 +66,7 @@ def test_a_log_option_that_differs_from_the_stored_log_kind_is_refused(nodes: Cl
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["segments", ROCKSDB])
-def test_the_log_kind_is_detected_from_the_data_if_the_kind_file_is_lost(
+def test_log_backend_is_detected_from_the_data_if_the_file_that_names_the_backend_is_lost(
     nodes: Cluster, tmp_path: Path, kind: str
 ) -> None:
     add_line(nodes, log=kind)

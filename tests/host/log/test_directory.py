@@ -442,7 +442,7 @@ def test_a_directory_with_leftover_node_files_but_no_log_is_refused(tmp_path: Pa
     assert files(tmp_path) == before
 
 
-def test_segments_without_their_mark_and_kind_files_are_not_opened_as_a_new_sqlite_log(tmp_path: Path) -> None:
+def test_segment_log_that_lost_its_metadata_files_is_not_opened_as_a_new_sqlite_log(tmp_path: Path) -> None:
     filled("segments", tmp_path).close()
     for name in ("raft.mark", "raft.kind"):
         (tmp_path / name).unlink()

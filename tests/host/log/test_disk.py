@@ -394,7 +394,9 @@ if not COMPILED:  # compiled, such a value cannot be made
 
 
 @pytest.mark.parametrize("refused", REFUSED.values(), ids=REFUSED)
-def test_a_write_that_breaks_an_invariant_stops_the_log(place: Place, refused: Record) -> None:
+def test_write_that_breaks_a_raft_log_invariant_fails_and_so_do_later_writes_and_loads(
+    place: Place, refused: Record
+) -> None:
     async def run() -> None:
         log = await start(place, 1, 2)
         await log.write(LOG)

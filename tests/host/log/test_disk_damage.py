@@ -207,7 +207,9 @@ DAMAGES: dict[str, tuple[str, str, Damage]] = {
 
 
 @pytest.mark.parametrize(("file", "problem", "damage"), DAMAGES.values(), ids=DAMAGES)
-def test_a_damaged_directory_is_refused(tmp_path: Path, file: str, problem: str, damage: Damage) -> None:
+def test_opening_a_damaged_data_directory_fails_and_names_the_file_the_problem_and_a_remedy(
+    tmp_path: Path, file: str, problem: str, damage: Damage
+) -> None:
     write_and_close(tmp_path, WRITES)
     with closing(open_log(tmp_path)) as log:
         log.commit([GroupRecord(4, "group 4", 7), DESTROYED, NodesRecord(NODES)])
@@ -222,7 +224,7 @@ def test_a_damaged_directory_is_refused(tmp_path: Path, file: str, problem: str,
 
 
 @pytest.mark.parametrize("torn", [0, 512])
-def test_one_intact_slot_of_the_mark_file_suffices_to_open_the_log_and_detect_lost_writes(
+def test_log_opens_and_detects_lost_writes_with_one_of_two_copies_of_its_transaction_count_corrupted(
     tmp_path: Path, crashed: Path, torn: int
 ) -> None:
     """A Raft log counts its acknowledged transactions, so that it can detect lost writes when it opens. It keeps that

@@ -118,7 +118,7 @@ def test_a_directory_from_an_interrupted_first_start_is_refused_as_never_written
 # -- changing
 
 
-def test_an_offline_change_does_not_increment_the_incarnation(node: Path) -> None:
+def test_editing_a_data_directory_offline_does_not_increment_its_count_of_node_starts(node: Path) -> None:
     before = reopened(killed(node, node.with_name("copy")))
     set_nodes(node, "1 b:1")
     assert describe(node).nodes == "1 b:1"

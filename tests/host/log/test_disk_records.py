@@ -52,13 +52,13 @@ def identity(incarnation: int, cluster_id: str = "id") -> Identity:
 # -- who
 
 
-def test_each_open_increments_the_incarnation_and_keeps_the_directory_id(place: Place) -> None:
+def test_each_open_of_a_log_increments_its_count_of_node_starts_and_keeps_its_directory_id(place: Place) -> None:
     for start in range(1, 5):
         with closing(place.open()) as store:
             assert store.identity == identity(start)
 
 
-def test_the_incarnation_count_survives_a_killed_process(tmp_path: Path) -> None:
+def test_stored_count_of_node_starts_survives_a_killed_process(tmp_path: Path) -> None:
     place: Place = SqlitePlace(tmp_path / "node")
     for start in range(1, 5):
         with closing(place.open()) as store:
@@ -76,7 +76,7 @@ def test_the_random_directory_id_is_chosen_once_at_creation(tmp_path: Path) -> N
     assert numbers == [6, 9, 6]
 
 
-def test_joining_nodes_log_has_no_cluster_id_until_an_admission_record_is_stored(place: Place) -> None:
+def test_joining_nodes_log_has_no_cluster_id_until_its_admission_to_a_cluster_is_stored(place: Place) -> None:
     with closing(place.open(cluster_id="")) as store:
         assert store.identity == identity(1, "")
         store.commit([Admission("id")])
@@ -122,7 +122,7 @@ def test_a_directory_waiting_to_join_is_refused_for_founding_a_cluster(tmp_path:
 # -- groups
 
 
-def test_group_records_survive_a_reopen_and_recording_a_group_again_keeps_its_log(place: Place) -> None:
+def test_stored_groups_survive_a_reopen_and_registering_a_group_again_keeps_its_entries(place: Place) -> None:
     joined = GroupRecord(2, "joined", founding=0)
     with closing(place.open()) as store:
         before = store.groups
@@ -138,7 +138,7 @@ def test_group_records_survive_a_reopen_and_recording_a_group_again_keeps_its_lo
         assert store.load(2).last_index() == 1
 
 
-def test_a_destroyed_group_leaves_nothing_but_its_record(place: Place) -> None:
+def test_log_store_keeps_only_a_tombstone_of_a_destroyed_group(place: Place) -> None:
     destroyed = GroupRecord(1, "group 1", founding=7, is_destroyed=True)
     never_here = GroupRecord(5, "group 5", founding=7, is_destroyed=True)
     with closing(place.open()) as store:
@@ -164,7 +164,9 @@ REFUSED: dict[str, tuple[list[Record], str]] = {
 
 
 @pytest.mark.parametrize(("records", "problem"), REFUSED.values(), ids=REFUSED)
-def test_a_record_that_contradicts_an_earlier_one_is_refused(place: Place, records: list[Record], problem: str) -> None:
+def test_log_store_refuses_to_reuse_a_destroyed_group_or_change_a_groups_name_or_initial_members(
+    place: Place, records: list[Record], problem: str
+) -> None:
     with closing(place.open()) as store:
         write_all(store, [LOG])
         store.commit([GroupRecord(3, "group 3", 7, is_destroyed=True)])

@@ -13,7 +13,7 @@ import pytest
 from pyraft.host.log.thread import LogThread
 
 
-def test_jobs_run_in_order_also_after_an_error_or_a_cancellation():
+def test_log_thread_runs_jobs_in_order_even_after_one_raises_or_is_cancelled():
     async def scenario():
         thread, done, loop = LogThread(), [], asyncio.get_running_loop()
         failing = loop.run_in_executor(thread, lambda: 1 // 0)

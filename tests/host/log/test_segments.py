@@ -55,7 +55,9 @@ def segments(directory: Path) -> list[Path]:
     return sorted((directory / "raft.segments").iterdir())
 
 
-def test_one_commit_can_append_at_a_huge_index_and_destroy_the_group(tmp_path: Path) -> None:
+def test_log_reopens_after_one_transaction_appends_to_a_group_at_a_huge_index_and_destroys_the_group(
+    tmp_path: Path,
+) -> None:
     last = 1 << 40
     place = SegmentsPlace(tmp_path / "node")
     with closing(place.open()) as log:
@@ -338,7 +340,9 @@ DAMAGES: dict[str, tuple[str, Damage]] = {
 
 
 @pytest.mark.parametrize(("problem", "damage"), DAMAGES.values(), ids=DAMAGES)
-def test_a_damaged_log_is_refused(node: Path, problem: str, damage: Damage) -> None:
+def test_opening_a_damaged_segment_log_fails_with_advice_to_add_the_node_again_under_a_new_id(
+    node: Path, problem: str, damage: Damage
+) -> None:
     damage(node)
     for _ in range(2):
         with pytest.raises(DataDirectoryError, match=problem) as refused:
@@ -500,7 +504,7 @@ def test_a_commit_is_stored_whole_although_each_write_is_short(tmp_path: Path, m
         assert contents(again) == expected
 
 
-def test_a_second_process_is_refused_also_without_the_lock_file(tmp_path: Path) -> None:
+def test_open_segment_log_stays_locked_against_a_second_open_even_if_its_lock_file_is_deleted(tmp_path: Path) -> None:
     with closing(SegmentsPlace(tmp_path).open()):
         with pytest.raises(DataDirectoryError, match=r"raft.lock: is locked by process"):
             SegmentsPlace(tmp_path).open()

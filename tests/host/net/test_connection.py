@@ -134,7 +134,7 @@ def test_adding_and_removing_peers_leaks_no_tasks_or_connections() -> None:
     run(test())
 
 
-def test_an_exception_in_the_note_callback_reaches_the_loop_handler_and_messages_continue() -> None:
+def test_error_in_handling_a_non_raft_message_is_reported_to_the_event_loop_and_delivery_continues() -> None:
     async def test() -> None:
         crashes: list[object] = []
         asyncio.get_running_loop().set_exception_handler(lambda _, context: crashes.append(context["exception"]))
@@ -245,7 +245,7 @@ def test_an_append_over_the_message_size_limit_of_either_node_is_split(small):
     run(test())
 
 
-def test_finish_on_a_socket_that_the_peer_has_closed_ends_the_connection_with_os_error() -> None:
+def test_sending_a_last_frame_to_a_peer_that_closed_its_socket_ends_the_connection_with_os_error() -> None:
     async def test() -> None:
         with socket.create_server(("127.0.0.1", 0)) as listening:
             ours = Connection(Limits(), 100, {})

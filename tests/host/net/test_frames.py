@@ -115,7 +115,7 @@ def test_each_frame_kind_encodes_to_its_golden_bytes(frame: bytes, expected: str
     assert frame.hex() == expected.replace(" ", "")
 
 
-def test_every_kind_has_its_golden_bytes() -> None:
+def test_golden_byte_samples_cover_every_frame_kind() -> None:
     assert {frame[8] for frame, _ in GOLDEN.values()} == set(Kind)
 
 
@@ -220,7 +220,7 @@ class TestBodies:
         with pytest.raises(FrameError, match="at most 1024 messages"):
             decode_messages(piece * (BATCH_MESSAGES + 1))
 
-    def test_a_refusal_is_one_printable_line(self) -> None:
+    def test_text_of_a_refusal_frame_is_escaped_and_truncated_to_one_printable_line(self) -> None:
         assert decode_refusal(b"\x00\x63a\r\n\xff" + b"b" * 2000) == (
             Refusal.UNKNOWN,
             "a\\r\\n\N{REPLACEMENT CHARACTER}" + "b" * (TEXT_BYTES - 4),

@@ -63,7 +63,7 @@ def test_after_a_send_queue_overflow_a_groups_appends_are_dropped_until_the_peer
     run(scenario())
 
 
-def test_an_overflow_is_reported_as_unreachable_when_the_peer_is_removed_before_sending():
+def test_messages_lost_to_a_full_send_queue_are_reported_even_if_their_peer_is_removed_right_after():
     async def scenario():
         one, two = Host(1, Limits(queued_messages=1)), Host(2)
         async with running(one, two):

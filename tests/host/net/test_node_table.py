@@ -47,7 +47,7 @@ class TestLearning:
         nodes.hint(2, "10.0.0.9:1")
         assert nodes.get(2) == TWO
 
-    def test_relocate_overrides_an_address_until_the_nodes_next_hello(self) -> None:
+    def test_address_set_with_relocate_holds_until_the_relocated_nodes_next_handshake(self) -> None:
         nodes = table()
         accept(nodes, hello())
         nodes.relocate(2, "http://10.1.0.2:1")
@@ -81,7 +81,7 @@ class TestLearning:
             pytest.param(Node(id=2, address="10.0.0.3:1"), False, id="hearsay"),
         ],
     )
-    def test_merge_accepts_only_a_valid_newer_incarnation_of_the_same_directory(
+    def test_second_hand_node_record_is_accepted_only_if_valid_and_from_a_later_start_on_the_same_directory(
         self, heard: Node, is_taken: bool
     ) -> None:
         nodes = table()
@@ -91,7 +91,9 @@ class TestLearning:
         assert nodes.get(1) == nodes.me, "nobody knows better who this node is"
 
     @given(st.permutations([replace(TWO, incarnation=start, nonce=start) for start in range(1, 6)]))
-    def test_merge_keeps_the_newest_incarnation_in_any_order(self, heard: list[Node]) -> None:
+    def test_merging_records_of_a_node_in_any_order_keeps_the_one_from_its_latest_start(
+        self, heard: list[Node]
+    ) -> None:
         nodes = table()
         for node in heard:
             nodes.merge([node])
@@ -247,7 +249,7 @@ class TestAdmission:
 
         asyncio.run(test())
 
-    def test_a_failed_admission_write_refuses_the_hello_and_can_be_retried(self) -> None:
+    def test_joining_node_that_fails_to_store_its_cluster_id_refuses_the_handshake_and_accepts_a_retry(self) -> None:
         async def test() -> None:
             failures = [OSError("disk")]
             reported: list[object] = []

@@ -410,7 +410,7 @@ class TestGroups:
 
         run(test())
 
-    def test_a_note_is_delivered_before_later_messages_and_before_the_transport_closes(self) -> None:
+    def test_non_raft_message_is_delivered_before_later_raft_messages_and_despite_an_immediate_close(self) -> None:
         async def test() -> None:
             async with hosts(1, 2) as (one, two):
                 arrived = two.notes = two.received

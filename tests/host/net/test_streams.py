@@ -114,7 +114,7 @@ asyncio.run(check_streams(make, authenticated={tls}))
 
 
 @pytest.mark.long
-def test_a_tcp_node_and_a_grpc_node_both_report_the_mismatch():
+def test_tcp_node_and_grpc_node_each_report_that_their_peer_uses_another_kind_of_stream():
     done = subprocess.run([sys.executable, "-c", MIXED], capture_output=True, text=True, check=False, cwd=ROOT)
     assert done.returncode == 0, done.stderr
 

@@ -52,7 +52,7 @@ def incoming(me: Host) -> Incoming:
 class TestFrames:
     @pytest.mark.slow
     @given(st.integers(0, 2**63 - 1), st.integers(0, 2**32 - 1), messages)
-    def test_a_message_round_trips_with_its_group_and_founding_number(
+    def test_message_round_trips_with_the_ids_of_its_group_and_of_that_groups_history(
         self, group: int, founding: int, message: Message
     ) -> None:
         frame = b"".join(encode_messages([pack_message(group, founding, encode_message(message))]))

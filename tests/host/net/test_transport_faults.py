@@ -212,7 +212,7 @@ class TestRefusing:
 
         run(test())
 
-    def test_the_connecting_node_reports_the_refusal_reason_and_logs_it_once(
+    def test_node_refused_repeatedly_by_a_peer_shows_the_reason_in_its_peer_status_and_logs_it_once(
         self, caplog: pytest.LogCaptureFixture
     ) -> None:
         async def test() -> None:

@@ -196,7 +196,7 @@ def test_snapshots_backups_membership_changes_and_digests_complete_under_continu
 
 
 @pytest.mark.parametrize("in_thread", [False, True])
-def test_entries_held_back_while_a_snapshot_is_taken_count_toward_the_next_snapshot(in_thread):
+def test_entries_that_wait_to_be_applied_during_a_snapshot_count_toward_triggering_the_next_snapshot(in_thread):
     class Machine(Waiting):
         captures_in_thread = in_thread
 
@@ -333,7 +333,7 @@ def test_async_apply_that_raises_or_returns_invalid_replies_stops_the_group(outc
     play(scenario, size=1)
 
 
-def test_an_exception_during_closing_is_logged(caplog):
+def test_exception_that_apply_raises_while_its_group_closes_is_logged(caplog):
     class Failing(Waiting):
         async def apply(self, requests):
             await super().apply(requests)
@@ -407,7 +407,7 @@ def test_context_variable_set_in_one_apply_call_is_unset_in_the_next():
 
 
 @pytest.mark.slow
-def test_a_blocking_host_cancels_a_call_that_outlasts_close_seconds():
+def test_closing_a_blocking_host_cancels_an_async_apply_that_outlasts_close_seconds():
     begun, cancelled = threading.Event(), threading.Event()
 
     class Stuck(Notebook):

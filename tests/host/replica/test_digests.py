@@ -208,7 +208,7 @@ def test_a_state_that_diverges_during_log_replay_is_reported_as_differing():
 
 
 @pytest.mark.slow
-def test_member_with_a_partial_digest_stops_differing_after_a_restart_rebuilds_its_state(monkeypatch):
+def test_restart_that_repairs_a_member_clears_its_mismatch_even_if_digests_cover_only_part_of_the_state(monkeypatch):
     monkeypatch.setattr("pyraft.host.replica.applier.EVERY", 4)
 
     class Partial(Outside):

@@ -116,7 +116,7 @@ def test_a_membership_change_does_not_lower_the_stored_commit_index() -> None:
     run(scenario())
 
 
-def test_a_failed_write_is_reported_and_never_marked_finished() -> None:
+def test_failed_log_write_is_reported_to_its_group_and_never_counts_as_persisted() -> None:
     async def scenario() -> None:
         group = Group()
         write = group.persist(None, ENTRY)

@@ -450,7 +450,7 @@ def test_a_late_tick_does_not_extend_the_lease() -> None:
     simulate(scenario())
 
 
-def test_late_ticks_do_not_speed_up_a_followers_lease_clock() -> None:
+def test_late_ticks_do_not_shorten_the_time_that_a_follower_withholds_its_vote_for_a_leader_lease() -> None:
     """A follower protects its leader's lease by not voting for a number of clock ticks. Here one tick comes very late,
     and the next ones come closer together until they are on schedule again. Counting each at once would let the
     follower vote too early. Its tick count must stay within a quarter of a tick of the time that has really passed.

@@ -161,7 +161,7 @@ def test_a_leader_hands_over_during_a_long_save():
 
 
 @pytest.mark.slow
-def test_a_leader_transfer_restores_client_reads_while_the_old_leaders_capture_hangs():
+def test_clients_can_read_after_leadership_is_transferred_from_a_node_stuck_in_taking_a_snapshot():
     async def scenario(hosts):
         async def read():
             async with Client(list(map(client_address, machines)), seconds=12) as client:
@@ -229,7 +229,7 @@ def test_a_leader_whose_database_is_down_hands_over_although_a_new_member_needs_
 
 @pytest.mark.slow
 @pytest.mark.parametrize("failures", [0, 1])
-def test_the_leader_stays_while_it_copies_a_durable_state_for_a_member_that_was_down(failures):
+def test_leader_keeps_the_leadership_while_it_copies_its_on_disk_state_for_a_member_that_was_down(failures):
     async def scenario(hosts):
         machines = await start(hosts, Stored, SHORT_LOG)
         term = hosts.group(1).term
@@ -251,7 +251,7 @@ def test_the_leader_stays_while_it_copies_a_durable_state_for_a_member_that_was_
 
 @pytest.mark.slow
 @pytest.mark.parametrize("bursts", [(16, 16), (12, 18)])
-def test_the_leader_stays_while_equally_slow_members_apply_a_backlog(bursts):
+def test_leader_keeps_the_leadership_while_equally_slow_members_apply_a_backlog(bursts):
     async def scenario(hosts):
         async def write():
             for count in bursts:
@@ -315,7 +315,9 @@ def test_stalled_leader_hands_over_to_a_draining_voter_only_if_all_other_voters_
         ("seconds_each", 0.6, 0.5),
     ],
 )
-def test_the_leader_stays_if_all_members_are_equally_slow_or_down(name, value, mean_seconds):
+def test_leader_keeps_the_leadership_if_the_state_machines_of_all_members_are_equally_slow_or_down(
+    name, value, mean_seconds
+):
     async def scenario(hosts):
         machines = await start(hosts)
         term = hosts.group(1).term

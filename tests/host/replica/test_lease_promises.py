@@ -48,7 +48,7 @@ def test_a_leader_has_no_lease_if_followers_withhold_their_votes_for_a_shorter_t
 @pytest.mark.long
 @pytest.mark.parametrize("loses_power", [False, True])
 @pytest.mark.parametrize("after", SHORTER.values(), ids=SHORTER)
-def test_a_restart_with_other_options_does_not_shorten_a_promise_not_to_vote(
+def test_follower_restarted_with_other_options_withholds_its_vote_until_its_leaders_lease_ends(
     after: dict[str, Any], loses_power: bool
 ) -> None:
     async def scenario(hosts: Hosts) -> None:
@@ -71,7 +71,7 @@ def test_a_restart_with_other_options_does_not_shorten_a_promise_not_to_vote(
 
 
 @pytest.mark.slow
-def test_the_lease_ends_and_returns_as_a_follower_restarts_without_and_with_promise_lease(
+def test_leader_loses_its_lease_when_a_follower_disables_promise_lease_and_regains_it_when_reenabled(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def scenario(hosts: Hosts) -> None:

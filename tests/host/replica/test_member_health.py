@@ -54,7 +54,9 @@ def test_a_node_that_lacks_committed_entries_fails_readiness_and_the_status_chec
 @pytest.mark.slow
 @pytest.mark.parametrize("election_ticks", [10, 100], ids=["longer than an election timeout", "shorter"])
 @pytest.mark.parametrize("snapshot_seconds", [4, 8], ids=["a read outlasts it", "no read outlasts it"])
-def test_a_node_restored_by_snapshot_is_unhealthy_until_it_has_the_later_commits(snapshot_seconds, election_ticks):
+def test_node_catching_up_by_snapshot_is_unhealthy_until_it_has_the_entries_committed_meanwhile(
+    snapshot_seconds, election_ticks
+):
     async def scenario(hosts: Hosts) -> None:
         options = GroupOptions(snapshot_entries=10, catch_up_entries=1, slow_follower_bytes=0)
         await hosts.start_all("main", options=options)
@@ -194,7 +196,7 @@ def test_a_node_that_has_not_opened_the_group_is_unhealthy():
 
 
 @pytest.mark.slow
-def test_a_node_catching_up_by_a_slow_append_is_unhealthy_until_it_has_the_later_commits():
+def test_node_catching_up_by_a_slow_append_is_unhealthy_until_it_has_the_entries_committed_meanwhile():
     async def scenario(hosts: Hosts) -> None:
         await hosts.start_all("main")
         await hosts.lead(1)

@@ -106,7 +106,7 @@ def test_no_voter_changes_before_the_new_ones_have_caught_up(start: Roles) -> No
         pytest.param("vvv-", "-vv-", 1, [((REMOVE, 1),)], id="the leader leaves"),
     ],
 )
-def test_typical_membership_changes_produce_the_expected_conf_change_sequence(
+def test_new_nodes_join_as_learners_and_a_voter_is_swapped_demoted_or_removed_in_one_conf_change(
     start: str, goal: str, leader: int, steps: list[Step]
 ) -> None:
     assert follow(members_of(start, goal), leader)[1] == steps

@@ -218,7 +218,7 @@ class AtOnce:
         return done
 
 
-def test_an_answered_caller_reads_the_state_before_the_next_save_starts(tmp_path: Path) -> None:
+def test_caller_that_just_got_its_reply_can_read_the_state_machine_before_its_next_save_starts(tmp_path: Path) -> None:
     """A proposal is answered just as its node is about to save an SQLite state machine to disk. The proposal's caller
     may query that database next. A query during a save would block the event loop until the save ends. The caller must
     therefore get to run before the save begins.

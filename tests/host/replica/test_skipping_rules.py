@@ -124,7 +124,7 @@ def test_request_is_skipped_if_apply_fails_on_all_members_and_otherwise_failing_
     assert {tuple(one.phase for one in world.members) for world in ends} == {expected}
 
 
-def test_once_apply_is_fixed_everywhere_all_members_run_the_request_or_all_skip_it():
+def test_request_that_crashed_apply_is_run_by_all_members_or_skipped_by_all_once_apply_is_fixed():
     _, ends = explore((True, True), 2)
     corrected = [world for world in ends if not any(one.fails for one in world.members)]
     phases = {tuple(one.phase for one in world.members) for world in corrected}
@@ -147,7 +147,7 @@ class ForgetsMarks(Rules):
 
 
 @pytest.mark.parametrize("kind", [MarksOldEntries, TakesAMajority, ForgetsMarks])
-def test_model_check_finds_diverging_members_if_any_skipping_rule_is_removed(kind):
+def test_model_check_finds_diverging_members_if_any_rule_for_skipping_failed_requests_is_removed(kind):
     assert any(is_split(world) for programs in ((True, False), (True, True)) for world in explore(programs, 1, kind)[0])
 
 

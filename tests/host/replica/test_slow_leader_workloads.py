@@ -291,7 +291,7 @@ WORKLOADS = {
 
 
 @pytest.mark.parametrize("name", WORKLOADS)
-def test_elections_failed_writes_and_join_time_match_the_baseline_of_each_workload(name):
+def test_slow_leader_causes_as_many_elections_failed_writes_and_seconds_to_join_as_recorded_per_workload(name):
     workload, expected = WORKLOADS[name]
 
     async def scenario(hosts):

@@ -188,7 +188,7 @@ class Made:
         pytest.param(GroupOptions(catch_up_entries=0, slow_follower_bytes=50), 5, 8, id="it gets so many bytes"),
     ],
 )
-def test_compaction_keeps_the_entries_that_the_catch_up_and_slow_follower_limits_allow(
+def test_compaction_keeps_entries_for_lagging_followers_up_to_the_configured_count_and_byte_limits(
     options: GroupOptions, needed: int, first: int
 ) -> None:
     async def scenario() -> None:
@@ -258,7 +258,7 @@ class WatchedDisk(FakeDisk):
         super()._store(write)
 
 
-def test_the_disk_log_is_compacted_only_after_the_core_has_the_covering_snapshot() -> None:
+def test_log_on_disk_is_compacted_only_once_a_snapshot_can_be_sent_in_place_of_the_deleted_entries() -> None:
     """A node takes a snapshot, and then deletes the covered entries from its disk. A lagging follower may need those
     entries at any moment. The snapshot must therefore be available for sending before they are deleted.
     """
@@ -303,7 +303,7 @@ def test_the_leaders_snapshot_supersedes_a_concurrent_local_snapshot(late: bool)
         pytest.param(GroupOptions(), True, id="because somebody needs it"),
     ],
 )
-def test_installing_a_snapshot_clears_a_pending_trigger_for_a_local_snapshot(
+def test_local_snapshot_is_no_longer_due_after_a_received_snapshot_is_installed(
     options: GroupOptions, is_wanted: bool
 ) -> None:
     snapshots = Made(log_of(3), FakeDisk(), options).snapshots
@@ -317,7 +317,7 @@ def test_installing_a_snapshot_clears_a_pending_trigger_for_a_local_snapshot(
     assert not snapshots.is_due()
 
 
-def test_finishing_a_snapshot_raises_log_error_if_its_log_write_failed() -> None:
+def test_taking_a_snapshot_raises_log_error_if_it_cannot_be_recorded_in_the_raft_log() -> None:
     async def scenario() -> None:
         disk = FakeDisk()
         disk.is_broken = True
@@ -393,7 +393,7 @@ def test_closing_aborts_a_running_snapshot_write_and_removes_its_files() -> None
     asyncio.run(scenario())
 
 
-def test_snapshot_files_made_for_a_peer_survive_a_cleanup_before_they_are_opened() -> None:
+def test_cleanup_of_old_snapshots_spares_a_snapshot_that_was_just_written_for_a_peer() -> None:
     """A node writes a snapshot at index 10 to send to a peer. Before it opens that snapshot for sending, it takes
     another at index 15 and cleans up older ones. The snapshot at index 10 must still open.
     """

@@ -19,7 +19,9 @@ from rafttest.virtual.disk import VirtualDisk
 
 @pytest.mark.slow
 @pytest.mark.parametrize("how", ["restored", "recovered"])
-def test_emptied_founders_refuse_to_serve_beside_a_restored_or_recovered_node(tmp_path: Path, how: str) -> None:
+def test_wiped_initial_members_refuse_to_serve_if_a_peer_runs_on_restored_or_recovered_data(
+    tmp_path: Path, how: str
+) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path, "main") as nodes:
             await nodes.group(1).propose(b"kept")
@@ -55,7 +57,7 @@ def give_cluster_id(hosts: Hosts, id: int, cluster_id: str) -> None:
     )
 
 
-def test_emptied_founders_refuse_to_serve_beside_a_node_restored_by_an_earlier_release() -> None:
+def test_wiped_initial_members_refuse_to_serve_if_a_peer_runs_on_a_backup_restored_by_an_older_release() -> None:
     async def scenario(hosts: Hosts) -> None:
         for id in hosts.founders:
             give_cluster_id(hosts, id, "restored")
@@ -130,7 +132,7 @@ def test_restored_nodes_elect_their_first_leader_beside_a_node_of_the_old_cluste
 # -- joiners
 
 
-def test_joiner_at_the_address_of_a_lost_member_is_not_admitted():
+def test_new_node_is_not_admitted_to_a_cluster_merely_for_having_a_dead_members_address():
     async def scenario(hosts):
         hosts.founders[3] = address(4)  # it is lost, and the joiner has its address
         await hosts.start(1)
@@ -143,7 +145,7 @@ def test_joiner_at_the_address_of_a_lost_member_is_not_admitted():
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_admitted_joiner_keeps_asking_to_join_until_a_group_adds_it(restarts):
+def test_node_admitted_to_a_cluster_keeps_asking_to_join_until_a_raft_group_adds_it(restarts):
     async def scenario(hosts):
         member = await hosts.start(1, "main")
         joiner = await hosts.start(2, "main")

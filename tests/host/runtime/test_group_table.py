@@ -73,7 +73,9 @@ def test_group_lookup_cost_does_not_grow_with_the_number_of_groups():
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_stored_lease_promise_is_dropped_for_a_destroyed_group_and_kept_for_a_closed_one(restarts, tmp_path):
+def test_stored_promise_not_to_vote_during_a_lease_is_dropped_by_destroy_group_and_kept_by_close_group(
+    restarts, tmp_path
+):
     options, leases = replace(ALONE, data_dir=tmp_path), GroupOptions(lease_reads=True)
 
     async def scenario():

@@ -113,7 +113,7 @@ def test_wiped_majority_serves_again_if_restarted_without_the_node_that_has_the_
 
 
 @pytest.mark.slow
-def test_directory_of_an_earlier_cluster_does_not_stop_the_current_cluster() -> None:
+def test_cluster_keeps_serving_when_one_node_restarts_on_the_data_directory_of_an_earlier_cluster() -> None:
     async def scenario(hosts: Hosts) -> None:
         await with_a_write(hosts)
         earlier = hosts.disks[3]

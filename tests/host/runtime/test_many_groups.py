@@ -139,7 +139,7 @@ def test_groups_opened_together_persist_their_lease_promises_in_few_writes(monke
     play(scenario, size=1)
 
 
-def test_lease_promise_is_persisted_even_if_its_caller_is_cancelled():
+def test_promise_not_to_vote_during_a_lease_reaches_the_disk_even_if_the_task_storing_it_is_cancelled():
     async def scenario(hosts: Hosts):
         host = await hosts.start(1, "main")
         number = hosts.group(1).driver.group

@@ -107,7 +107,7 @@ def test_groups_that_cannot_be_opened_keep_no_other_from_opening():
 
 
 @pytest.mark.parametrize("unreadable", [None, ""])
-def test_only_groups_that_may_have_snapshot_files_are_scanned_for_leftovers(unreadable):
+def test_open_group_looks_for_unfinished_snapshots_only_if_the_group_may_have_a_snapshot_directory(unreadable):
     async def scenario():
         files = ListedFiles(unreadable)
         places = [str(group_number(name)) for name in NAMES]
@@ -124,7 +124,7 @@ def test_only_groups_that_may_have_snapshot_files_are_scanned_for_leftovers(unre
 
 
 @pytest.mark.slow
-def test_only_groups_with_pending_calls_elect_while_other_groups_wait_to_open(monkeypatch):
+def test_while_a_host_is_still_opening_groups_only_those_with_pending_requests_hold_elections(monkeypatch):
     monkeypatch.setattr("pyraft.host.host._LOADS", 1)
 
     async def scenario(hosts):

@@ -164,7 +164,7 @@ def test_members_encoding_omits_priorities_until_they_are_set():
         assert Members.decode(after.encode(), after.conf_state) == after
 
 
-def test_member_without_priority_support_blocks_new_priorities_and_gets_no_entries_where_they_are_set(caplog):
+def test_member_too_old_for_leader_priorities_prevents_setting_them_and_gets_no_entries_if_they_are_set(caplog):
     async def scenario(hosts: Hosts):
         await hosts.start_all("main", "other")
         await hosts.lead(1)

@@ -68,7 +68,7 @@ def test_open_group_waiting_to_refetch_a_lost_snapshot_is_aborted_by_close_group
 
 
 @pytest.mark.parametrize("options", [GroupOptions(), GroupOptions(lease_reads=True)], ids=["plain", "leases"])
-def test_damaged_member_of_two_is_repaired_by_a_peer_that_missed_the_last_commit(
+def test_member_with_a_damaged_snapshot_recovers_from_its_only_peer_even_if_that_missed_the_last_commit(
     options: GroupOptions, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def scenario(hosts: Hosts) -> None:

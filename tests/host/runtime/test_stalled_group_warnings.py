@@ -81,7 +81,7 @@ def test_leader_warns_once_about_a_connected_node_that_does_not_serve_the_group(
     assert caplog.messages == ["group g1: node 3 does not serve it: the group is not open on node 3"]
 
 
-def test_peer_that_once_refused_a_group_causes_a_warning_only_when_its_messages_stop(
+def test_warning_that_a_peer_does_not_serve_a_group_is_logged_only_once_its_messages_for_the_group_stop(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     group = without_leader(1)

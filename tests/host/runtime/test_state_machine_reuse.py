@@ -123,7 +123,9 @@ def test_reusing_a_durable_state_machine_without_discard_unsaved_after_a_failure
 
 
 @pytest.mark.parametrize("kind", KINDS.values())
-def test_open_group_does_not_roll_back_requests_applied_directly_or_by_another_open_group(kind, options, tmp_path):
+def test_open_group_keeps_a_state_machines_unsaved_writes_made_directly_or_by_another_open_group(
+    kind, options, tmp_path
+):
     async def scenario(machine):
         async with await Host.open(options) as host:
             await (await host.open_group("first", machine)).propose(b"a 10")

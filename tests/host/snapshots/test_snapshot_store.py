@@ -211,7 +211,7 @@ def test_power_loss_while_rewriting_a_snapshot_leaves_it_readable() -> None:
     assert 5 < steps < 99
 
 
-def test_parent_directory_is_synced_even_if_the_groups_directory_already_exists(
+def test_writing_a_snapshot_syncs_the_stores_root_directory_even_if_its_groups_subdirectory_exists(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     place = tmp_path / "snapshots"

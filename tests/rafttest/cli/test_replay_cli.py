@@ -230,7 +230,9 @@ def test_rewrite_fills_in_empty_expected_blocks(here: Path, shell: Shell) -> Non
 
 
 @pytest.mark.parametrize("path", ["../outside.txt", "link.txt", "folder"])
-def test_nothing_outside_the_current_folder_is_rewritten(here: Path, shell: Shell, path: str) -> None:
+def test_rewrite_exits_2_and_changes_no_file_if_a_path_leads_outside_the_current_folder(
+    here: Path, shell: Shell, path: str
+) -> None:
     outside = write(here.parent / "outside.txt", BAD)
     write(here.parent / "elsewhere" / "a.txt", BAD)
     inside = write(here / "inside.txt", BAD)

@@ -57,7 +57,7 @@ def simulate(home, *arguments):
     ],
     ids=["imported by name", "installed library", "imported in a run", "installed target"],
 )
-def test_stored_seed_is_rerun_after_a_change_to_an_imported_module_but_not_an_unused_file(
+def test_seed_in_a_results_file_is_rerun_if_an_imported_module_changes_but_not_for_an_unused_file(
     folder, top, inside, helper, tmp_path
 ):
     write(tmp_path / folder / "mine.py", MACHINE.format(top=top, inside=inside))

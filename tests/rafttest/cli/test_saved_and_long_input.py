@@ -69,7 +69,7 @@ def test_diff_of_long_outputs_is_truncated_around_the_first_difference():
 
 
 @pytest.mark.slow
-def test_sim_accepts_a_utf_16_results_file_and_refuses_to_overwrite_unrelated_files(tmp_path, capsys):
+def test_sim_results_flag_resumes_from_a_utf_16_file_but_exits_2_and_keeps_a_file_of_other_content(tmp_path, capsys):
     file = tmp_path / "results.jsonl"
     command = ["sim", "--runs=1", "--until=5", f"--results={file}"]
     assert main(command) == 0

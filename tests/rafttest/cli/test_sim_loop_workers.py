@@ -43,7 +43,7 @@ def is_removed(directory):
     return "loop-sim-" in directory and not Path(directory).exists()
 
 
-def test_ctrl_c_removes_the_directories_of_workers(notes, monkeypatch):
+def test_ctrl_c_during_sim_loop_removes_the_temporary_directories_of_its_worker_processes(notes, monkeypatch):
     wait = processes.wait
 
     def wait_or_interrupt(*arguments):

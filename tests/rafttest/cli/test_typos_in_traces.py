@@ -49,7 +49,7 @@ def test_rewrite_reports_a_typo_and_leaves_the_trace_unchanged(tool, commands, e
     assert "not rewritten: correct the command" in shown
 
 
-def test_a_typo_does_not_keep_other_files_from_being_rewritten():
+def test_mistyped_command_in_one_trace_does_not_keep_other_traces_from_being_rewritten():
     TRACE.write_text("log-level off\n----\n")
     Path("b.txt").write_text(CLUSTER)
     assert main(["replay", "--rewrite", "."]) == 1
@@ -81,7 +81,7 @@ def test_rewrite_stores_a_raft_error_as_expected_output(commands, refusal):
     assert TRACE.read_text().endswith(f"----\n{refusal}\n")
 
 
-def test_rewrite_stores_a_typo_error_as_expected_output_in_a_generated_trace():
+def test_rewrite_of_a_randomly_generated_trace_stores_an_invalid_argument_error_as_expected_output():
     generate(["--out", "."])
     (path,) = Path().iterdir()
     path.write_text("log-level loud\n----\n")

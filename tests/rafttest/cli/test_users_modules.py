@@ -35,7 +35,9 @@ def test_command_imports_a_users_module_from_the_current_directory(tmp_path):
         ("rocksdict", "it needs the extra `rocksdb` (rocksdict is missing): pip install 'pyraft-core[rocksdb]'"),
     ],
 )
-def test_a_missing_import_is_named_and_exits_with_2(command, module, said, tmp_path, monkeypatch, capsys):
+def test_simulator_exits_2_and_names_a_missing_module_that_the_users_code_imports(
+    command, module, said, tmp_path, monkeypatch, capsys
+):
     (tmp_path / "needy.py").write_text(f"import {module}")
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setitem(sys.modules, "rocksdict", None)

@@ -89,7 +89,7 @@ def test_state_trace_has_one_line_per_event_and_keeps_its_order_when_sorted(tmp_
     assert sorted(lines, key=lambda line: line.split(":", 2)[2]) == lines
 
 
-def test_replay_with_the_state_trace_flag_writes_the_events_of_the_nodes(
+def test_replay_with_the_state_trace_flag_writes_each_nodes_raft_events_as_json_lines(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     out = tmp_path / "run.ndjson"

@@ -176,7 +176,9 @@ def test_comparing_an_empty_folder_exits_2(tmp_path: Path, capfd: pytest.Capture
 
 @pytest.mark.long
 @pytest.mark.usefixtures("go")
-def test_etcd_panic_is_reported_and_ends_the_trace(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+def test_compare_reports_an_etcd_panic_with_its_line_and_skips_the_rest_of_that_trace(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
     path = write(tmp_path, PANICKING)
     assert compare([str(path)]) == 1
     place, counts = capfd.readouterr().out.splitlines()
@@ -198,7 +200,7 @@ def test_rewrite_stores_etcd_output_until_etcd_panics_and_comments_out_the_remai
 
 @pytest.mark.long
 @pytest.mark.usefixtures("go")
-def test_rewrite_comments_out_a_compaction_of_unapplied_entries(
+def test_compare_with_rewrite_comments_out_a_trace_command_that_compacts_unapplied_entries(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     appended = "".join(f"\n{command}\n----\n" for command in ("propose 1 x", "process-ready 1", "compact 1 7"))
@@ -212,7 +214,7 @@ def test_rewrite_comments_out_a_compaction_of_unapplied_entries(
 
 @pytest.mark.long
 @pytest.mark.usefixtures("go")
-def test_rewrite_reports_a_snapshot_sent_in_term_0_as_illegal(
+def test_compare_with_rewrite_reports_a_send_snapshot_command_in_term_0_as_illegal(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     path = write(tmp_path, "add-nodes 2 voters=(1,2) index=5\n----\n\nsend-snapshot 1 2\n----\n")

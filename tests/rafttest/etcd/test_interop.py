@@ -109,7 +109,7 @@ def test_panic_of_an_etcd_node_is_returned_with_its_message(process: GoProcess) 
 
 @pytest.mark.long
 @needs_go
-def test_killed_go_process_raises_an_error_that_names_the_call_or_seed(process: GoProcess) -> None:
+def test_using_a_killed_etcd_process_raises_go_process_error_that_names_the_call_or_seed(process: GoProcess) -> None:
     process._process.kill()
     with pytest.raises(GoProcessError, match=r"ended at tick|gone"):
         GoNode(process).tick()
@@ -146,7 +146,7 @@ def test_violation_is_printed_with_the_command_that_reproduces_it(
 
 @pytest.mark.long
 @needs_go
-def test_mixed_command_exits_1_if_many_runs_miss_a_coverage_point(
+def test_mixed_command_exits_1_if_a_required_scenario_never_occurs_in_a_large_number_of_runs(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, programs: dict[str, str]
 ) -> None:
     with GoProcess(programs["v3.7.0"], "v3.7.0") as process:
@@ -157,7 +157,7 @@ def test_mixed_command_exits_1_if_many_runs_miss_a_coverage_point(
     assert "v3.7.0: not reached: " in capsys.readouterr().out
 
 
-def test_unreached_coverage_points_are_listed_per_library() -> None:
+def test_scenarios_that_never_occurred_are_listed_separately_for_each_raft_library() -> None:
     missing = unseen({"elections won by pyraft": 3}, ("pyraft", "the other"))
     assert "elections won by pyraft" not in missing
     assert {"elections won by the other", "MsgSnap to pyraft from the other"} <= {*missing}
@@ -189,7 +189,7 @@ def test_mixed_command_is_skipped_with_a_message_without_go(
     assert capsys.readouterr().out.startswith("skipped: a mixed group needs Go")
 
 
-def test_build_without_the_go_sources_raises_no_reference_error(
+def test_building_the_etcd_test_program_without_its_go_sources_fails_and_says_it_needs_a_checkout(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setattr(shutil, "which", lambda _: "go")
@@ -391,7 +391,7 @@ def a_panic(made: Checker) -> None:
     ],
     ids=lambda value: value.__name__ if callable(value) else value,
 )
-def test_checker_reports_each_invalid_history_under_the_expected_invariant(
+def test_checker_rejects_each_unsafe_history_and_names_the_raft_invariant_that_it_breaks(
     law: str, history: Callable[[Checker], None]
 ) -> None:
     with pytest.raises(ViolationError) as caught:
@@ -411,7 +411,7 @@ def test_checker_allows_an_old_leader_to_lack_entries_committed_in_a_later_term(
 
 
 @pytest.mark.parametrize("error", ["", "dropped: NO_LEADER", "peer not found: ...", "raft proposal dropped"])
-def test_checker_accepts_a_valid_history_with_ordinary_raft_errors(error: str) -> None:
+def test_checker_accepts_a_valid_history_despite_dropped_proposal_and_peer_not_found_errors(error: str) -> None:
     made = checker()
     made.check(1, Answer(error=error, role=LEADER, term=2, commit=3, entries=[entry(3, 2)], committed=[entry(3, 2)]))
     made.asks(1, b"r")

@@ -138,7 +138,9 @@ def test_etcd_leader_confirms_reads_with_a_quorum_that_includes_a_pyraft_followe
         assert group.reads.pop() == (reader, 3, context)
 
 
-def test_etcd_3_6_leader_loses_its_pyraft_followers_with_a_read_context_over_256_bytes(older: GoProcess) -> None:
+def test_etcd_3_6_leader_steps_down_as_pyraft_rejects_its_heartbeats_with_a_257_byte_read_context(
+    older: GoProcess,
+) -> None:
     group = Three(older, "gpg")
     group.away = {3}
     group.elect(1)
@@ -153,7 +155,7 @@ def test_etcd_3_6_leader_loses_its_pyraft_followers_with_a_read_context_over_256
     assert caught.value.reason is InvalidReason.BAD_CONTEXT
 
 
-def test_read_context_over_256_bytes_works_with_a_quorum_of_etcd_3_6_nodes(older: GoProcess) -> None:
+def test_read_with_a_context_over_256_bytes_is_answered_if_etcd_3_6_nodes_alone_form_a_quorum(older: GoProcess) -> None:
     group = Three(older, "ggp")
     group.elect(1)
     group.take(1, group.nodes[1].read(bytes(257)))
@@ -279,7 +281,7 @@ def test_restart_of_etcd_followers_during_a_lease_allows_a_stale_read(process: G
 # Numbers, and impossible changes
 
 
-def test_a_message_of_a_node_with_an_id_from_2_63_on_does_not_decode(process: GoProcess) -> None:
+def test_message_from_an_etcd_node_whose_id_overflows_int64_raises_decode_error(process: GoProcess) -> None:
     process.seed(1)
     far = GoNode(process)
     members = Snapshot(b"", SnapshotMetadata(ConfState((1, 2, 3)), 2, 1))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from rafttest.host_sim.checker.feature_pairs import PAIRS, Meetings, matrix
 
 
-def test_features_count_as_a_pair_only_in_the_same_group_at_about_the_same_time() -> None:
+def test_coverage_report_pairs_two_features_only_if_they_occur_in_one_group_at_about_the_same_time() -> None:
     meetings = Meetings()
     meetings.note("drain", "a", 1.0)
     meetings.note("crash", "a", 1.3)

@@ -210,7 +210,9 @@ WRITTEN = {
 
 
 @pytest.mark.parametrize(("tell", "law"), WRITTEN.items(), ids=lambda one: getattr(one, "__name__", one))
-def test_invalid_history_violates_exactly_the_expected_invariant(tell: Callable[[Report], None], law: str) -> None:
+def test_checker_reports_each_invalid_history_once_and_names_the_invariant_that_it_breaks(
+    tell: Callable[[Report], None], law: str
+) -> None:
     broken: list[str] = []
     tell(lambda name, _: broken.append(name))
     assert broken == [law]
@@ -508,7 +510,7 @@ WRONG = {
 
 @pytest.mark.long
 @pytest.mark.parametrize(("plant", "law"), WRONG.items(), ids=lambda one: getattr(one, "__name__", one))
-def test_planted_host_or_application_bug_violates_the_expected_invariant(
+def test_simulator_detects_each_planted_host_or_application_bug_and_names_the_broken_invariant(
     plant: Callable[[pytest.MonkeyPatch], tuple[Application, Options]], law: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     application, options = plant(monkeypatch)

@@ -64,7 +64,9 @@ def test_some_seed_crashes_a_process_while_it_makes_a_snapshot() -> None:
         ("absence", "snapshots installed"),
     ],
 )
-def test_injected_fault_produces_the_situation_it_targets_and_violates_no_invariant(fault: str, reached: str) -> None:
+def test_faults_cause_leader_pauses_joint_configurations_and_snapshot_installs_without_violations(
+    fault: str, reached: str
+) -> None:
     options = replace(draw(11), founders=3, seconds=4.0, latency=0.002, clients=0, faults={fault: 0.3, "leases": 1.0})
     for seed in range(1, 6):
         result = run(seed, options=replace(options, seed=seed))
@@ -75,7 +77,7 @@ def test_injected_fault_produces_the_situation_it_targets_and_violates_no_invari
 
 
 @pytest.mark.slow
-def test_a_client_is_served_while_the_apply_of_the_leader_is_stuck() -> None:
+def test_cluster_serves_a_client_while_its_leaders_state_machine_hangs_in_apply() -> None:
     result = run(1, options=replace(draw(1), founders=3, seconds=1.0, faults={"async-apply": 1.0, "stuck-apply": 1.0}))
     assert result.violation is None
     assert result.counts["calls of apply that were stuck on a leader"]
@@ -104,7 +106,7 @@ def test_regression_seeds_violate_no_invariant(case: HostCase) -> None:
     assert simulate(case.run).violation is None
 
 
-def test_every_coverage_point_appears_in_the_simulator_source() -> None:
+def test_name_of_every_declared_coverage_counter_appears_in_the_simulator_source() -> None:
     folders = [Path(package.__file__).parent for package in (hosts, virtual)]
     sources = [path for folder in folders for path in folder.rglob("*.py") if path.stem != "coverage_points"]
     text = "".join(path.read_text() for path in sources)

@@ -35,7 +35,9 @@ SLOW_LINKS = Plan(bytes_per_second=dict.fromkeys(ALL, 200_000), rounds=1, reques
         pytest.param(Plan(apply_seconds={2: 0.6}, rounds=1), 0, "the state machine is slow", id="long requests"),
     ],
 )
-def test_slow_components_cause_no_needless_elections_or_duplicate_log_entries(plan, terms, said, caplog) -> None:
+def test_slow_disks_links_or_state_machines_cause_no_needless_elections_or_duplicate_log_entries(
+    plan, terms, said, caplog
+) -> None:
     outcome = run_plan(plan)
     assert outcome.violation is None
     assert outcome.terms == terms
@@ -77,7 +79,7 @@ def test_seed_run_twice_with_the_slow_flag_gives_the_same_trace_hash() -> None:
     assert first.trace_hash == second.trace_hash
 
 
-def test_slow_flag_adds_faults_to_the_ordinary_faults_of_a_seed() -> None:
+def test_seed_run_with_the_slow_flag_keeps_its_usual_fault_types_and_gains_more() -> None:
     plain, slow = SeededRun(18).options(), SeededRun(18, is_slow=True).options()
     assert plain.faults.keys() < slow.faults.keys()
     assert not SeededRun(18, is_slow=True).is_only_slow

@@ -63,14 +63,14 @@ def test_every_public_call_parameter_and_option_is_simulated_or_explicitly_exemp
     assert not missing, str(missing)
 
 
-def test_table_lists_no_call_or_parameter_that_the_api_lacks():
+def test_every_call_and_parameter_in_the_simulators_call_table_exists_in_the_public_api():
     has_signature = {name for name, parameter in public() if parameter}
     gone = {one for one in listed() - public() if one[0] in has_signature or not one[1]}
     assert sorted(gone - {("ClientServer.served", "")}) == []  # compiled, it is no property
 
 
 @pytest.mark.slow
-def test_random_settings_cover_every_listed_value_of_every_option():
+def test_randomly_drawn_host_settings_include_every_test_value_declared_for_each_option():
     choose = Choices.of(Random(1))
     drawn = [draw_settings(choose, Settings()) for _ in range(1500)]
     for part, named in VALUES.items():
@@ -80,7 +80,7 @@ def test_random_settings_cover_every_listed_value_of_every_option():
             assert {2**62 if one == math.inf and one not in seen else one for one in given} <= seen, name
 
 
-def test_random_choices_replayed_from_an_empty_list_pick_first_options_and_default_settings():
+def test_choice_generator_with_no_recorded_choices_picks_first_alternatives_and_default_settings():
     choose = Choices.from_tape([])
     assert (choose.pick("abc"), choose.chance(0.9), choose.rarely(1, 2), choose.some("abc", 2)) == (
         "a",

@@ -30,7 +30,7 @@ def check_reached(results, points):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["bytes", "files", "durable"])
-def test_hosts_restart_after_each_kind_of_snapshot(kind):
+def test_simulated_hosts_restart_from_both_self_made_and_received_snapshots_without_violations(kind):
     faults = {"thresholds": 1.0, "reload": 1.0, "absence": 0.2}
     if kind != "bytes":
         faults[kind] = 1.0
@@ -41,11 +41,11 @@ def test_hosts_restart_after_each_kind_of_snapshot(kind):
 
 
 @pytest.mark.slow
-def test_replicas_restart_after_each_kind_of_snapshot():
+def test_simulated_replicas_restart_from_both_self_made_and_received_snapshots_without_violations():
     check_reached((simulate(ReplicasRun(seed, ("careless",), 100)) for seed in SEEDS), reload_points("files"))
 
 
-def test_lowered_thresholds_are_restored_after_an_exception():
+def test_size_constants_that_a_simulation_lowers_are_restored_after_an_exception():
     values = draw_thresholds(8)
 
     def current():
@@ -59,7 +59,7 @@ def test_lowered_thresholds_are_restored_after_an_exception():
 
 
 @pytest.mark.checkout
-def test_thresholds_in_compiled_modules_are_not_declared_final():
+def test_size_constants_that_the_simulator_lowers_are_not_declared_final_in_compiled_modules():
     """The simulator lowers some of pyraft's size constants at run time. When pyraft is compiled to C, constants
     declared `Final` are inlined, so lowering them has no effect. One seed would then run differently in compiled and
     interpreted builds. These constants must therefore not be `Final`.

@@ -73,20 +73,20 @@ def test_faulty_snapshot_code_is_detected_even_if_the_state_machine_has_no_diges
 
 
 @pytest.mark.parametrize("machine", [WithDigest, EncodesAView])
-def test_correct_state_machine_passes_with_nothing_listed_as_unchecked(machine):
+def test_bug_free_state_machine_passes_a_simulation_with_no_check_skipped(machine):
     result = run(1, application=Bank(machine))
     assert (result.violation, result.unchecked) == (None, [])
     assert result.counts["snapshots that were encoded late"]
 
 
 @pytest.mark.parametrize(("machine", "named"), [(Account, "digest()"), (AlsoInstallsFiles, "install_files()")])
-def test_result_notes_a_skipped_check_if_digest_is_undefined_or_install_files_was_never_called(machine, named):
+def test_simulator_reports_a_skipped_check_if_digest_is_undefined_or_install_files_was_never_called(machine, named):
     result = run(1, application=Bank(machine))
     assert result
     assert [named in sentence for sentence in result.unchecked] == [True]
 
 
-def test_result_notes_a_skipped_check_if_the_application_class_is_defined_in_a_function():
+def test_simulator_reports_skipping_replay_in_another_process_for_a_class_defined_in_a_function():
     class Local(Bank):
         pass
 
@@ -94,7 +94,7 @@ def test_result_notes_a_skipped_check_if_the_application_class_is_defined_in_a_f
     assert "top of a file" in sentence
 
 
-def test_linearizability_search_over_budget_is_listed_as_unchecked(monkeypatch):
+def test_simulator_reports_linearizability_as_unchecked_if_the_check_exceeds_its_step_limit(monkeypatch):
     monkeypatch.setattr(Ledger, "budget", 1)
     (sentence,) = run(1).unchecked
     assert "no verdict" in sentence
@@ -109,7 +109,7 @@ def test_sim_host_prints_skipped_checks_for_new_and_stored_results(tmp_path, cap
 
 
 @pytest.mark.parametrize("command", ["sim", "sim-host"])
-def test_counters_are_printed_to_a_terminal_only_with_the_counts_flag(command, capsys, monkeypatch):
+def test_simulator_prints_coverage_counters_to_a_terminal_only_with_the_counts_flag(command, capsys, monkeypatch):
     def lines(*more):
         assert main([command, "--seed", "1", "--until", "20", *more]) == 0
         return capsys.readouterr().out.splitlines()[:-1]

@@ -39,7 +39,7 @@ def run_calmly(program, seconds=8):
     return run(1, program=program, seconds=seconds, without=list(FAULT_SHARES), pages=None)
 
 
-def test_set_result_on_a_cancelled_future_is_detected_only_if_call_cancellation_is_enabled():
+def test_simulator_detects_set_result_on_a_cancelled_future_only_if_its_clients_may_cancel_calls():
     program = Careless()
     assert run_calmly(program)
     program.cancels_calls = True
@@ -54,5 +54,5 @@ def test_correct_program_passes_when_clients_cancel_some_calls():
     assert 0 < result.counts["calls cancelled"] < result.counts["calls answered"] / 10
 
 
-def test_enabling_call_cancellation_does_not_change_a_run_with_zero_seconds_of_faults():
+def test_cancels_calls_option_does_not_change_a_simulation_whose_fault_phase_lasts_zero_seconds():
     assert run_calmly(Careful(), seconds=0).trace_hash == run_calmly(Tutorial(), seconds=0).trace_hash

@@ -86,7 +86,9 @@ def test_summary_lists_skipped_checks(capsys):
         (FailsWithAHashSeed, 0, "unchecked: No second hash seed was tried, because a new process could not"),
     ],
 )
-def test_second_hash_seed_reports_a_violation_only_for_hash_dependent_state(program, code, words, capsys, monkeypatch):
+def test_rerun_with_another_pythonhashseed_fails_a_program_only_if_its_state_depends_on_hashing(
+    program, code, words, capsys, monkeypatch
+):
     monkeypatch.delenv("PYTHONHASHSEED", raising=False)
     arguments = ["--seed=1", "--seconds=0", "--without=last-lag,last-member,last-blackout"]
     assert main(["sim-loop", f"{__name__}:{program.__name__}", *arguments]) == code
@@ -94,7 +96,7 @@ def test_second_hash_seed_reports_a_violation_only_for_hash_dependent_state(prog
 
 
 @pytest.mark.parametrize("jobs", ["1", "2"])
-def test_program_with_a_blocking_sleep_exits_2_with_one_error_regardless_of_job_count(jobs, capsys):
+def test_sim_loop_exits_2_and_reports_a_blocking_sleep_once_regardless_of_worker_count(jobs, capsys):
     assert main(["sim-loop", f"{__name__}:Sleeps", "--jobs", jobs]) == 2
     assert capsys.readouterr().err.count("Use `await asyncio.sleep` instead") == 1
 

@@ -26,7 +26,7 @@ def run_blackout(program):
 
 
 @pytest.mark.parametrize("can_rename", [True, False])
-def test_disk_copies_of_killed_nodes_do_not_accumulate(can_rename, monkeypatch):
+def test_repeated_node_crashes_do_not_accumulate_copies_of_data_directories(can_rename, monkeypatch):
     rename, copies = Path.rename, []
 
     def rename_unless_in_use(old, new):
@@ -71,7 +71,7 @@ def test_each_process_keeps_its_own_working_directory():
 
 
 @pytest.mark.skipif(os.name == "nt", reason="Windows cannot remove a working directory")
-def test_node_may_remove_its_working_directory():
+def test_simulation_passes_if_a_node_deletes_its_own_working_directory():
     def move_and_remove():
         with tempfile.TemporaryDirectory(dir=Path.cwd()) as scratch:
             os.chdir(scratch)
@@ -102,7 +102,7 @@ def test_synced_sqlite_transaction_makes_earlier_commits_durable_only_if_it_chan
     assert syncs or "unsynced changes of log.db" in result.violation.detail
 
 
-def test_violation_advises_making_a_snapshot_if_a_new_member_is_stuck_without_one():
+def test_simulator_advises_a_snapshot_after_conf_changes_if_a_new_member_is_stuck_without_one():
     def needs_snapshot(log, node, every):
         return node.applied_state()[0] >= log.snapshot().metadata.index + 4
 
@@ -112,7 +112,7 @@ def test_violation_advises_making_a_snapshot_if_a_new_member_is_stuck_without_on
     assert "make a snapshot after each change of members" in result.violation.detail
 
 
-def test_scheduling_a_torn_write_keeps_an_already_scheduled_crash(monkeypatch):
+def test_crash_scheduled_for_a_nodes_next_write_still_happens_if_a_torn_write_is_also_scheduled(monkeypatch):
     tear_next_write = AimedFaults.tear_next_write
 
     def aim_crashes_and_tears(aimed):

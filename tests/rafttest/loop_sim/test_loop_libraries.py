@@ -151,7 +151,7 @@ def test_program_that_keeps_its_state_in_rocksdb_passes_a_run_with_power_losses(
     assert result.counts["states compared"]
 
 
-def test_rocksdb_that_all_nodes_open_by_one_relative_path_is_refused():
+def test_simulator_refuses_a_program_whose_nodes_all_open_rocksdb_by_the_same_relative_path():
     class Relative(Rocks):
         def path(self, place):
             return "state"

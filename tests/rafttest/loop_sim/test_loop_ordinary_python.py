@@ -58,7 +58,7 @@ CLOCKS = [lambda: monotonic(), by_default, by_keyword, in_closure(time.monotonic
 CLOCKS += [lambda: Clocks().plain(), lambda: Clocks().static(), lambda: contextvars.Context().run(time.monotonic)]
 
 
-def test_clocks_are_virtual_wherever_they_were_imported_and_real_afterwards():
+def test_clock_functions_however_imported_give_virtual_time_during_a_simulation_and_real_time_after():
     def compare():
         assert [clock() for clock in CLOCKS] == [asyncio.get_running_loop().time()] * len(CLOCKS)
 
@@ -80,7 +80,7 @@ def test_date_functions_return_a_simulated_date_that_crosses_new_year_during_a_r
     assert days == {("2026-12-31",), ("2027-01-01",)}
 
 
-def test_module_first_imported_during_a_run_keeps_it_deterministic_and_gets_the_real_clock_after(tmp_path, monkeypatch):
+def test_module_imported_mid_simulation_does_not_break_determinism_and_sees_real_time_afterwards(tmp_path, monkeypatch):
     (tmp_path / "imported_late.py").write_text(
         "import os, random, socket\nfrom time import monotonic\nfrom asyncio import Task\n"
         "os.urandom(4), random.random(), socket.socket().close()\nSTART = monotonic()\n"
@@ -150,7 +150,7 @@ def test_exit_with_an_error_status_is_a_violation():
 @pytest.mark.parametrize(
     "wait", [lambda: time.sleep(0), lambda: queue.SimpleQueue().get(timeout=1), lambda: queue.SimpleQueue().get()]
 )
-def test_endless_loop_in_an_executor_job_is_refused_with_advice(wait):
+def test_simulator_refuses_an_endless_loop_in_an_executor_job_and_advises_an_asyncio_task(wait):
     def loop():
         while True:
             with suppress(queue.Empty):
@@ -193,7 +193,7 @@ def test_task_created_with_its_own_contextvars_context_stops_when_its_process_is
 
 
 @pytest.mark.parametrize("chains", [False, True])
-def test_exception_given_to_a_custom_loop_handler_fails_the_run_only_if_passed_to_the_default_one(chains):
+def test_exception_in_a_callback_fails_a_run_only_if_a_custom_handler_calls_asyncios_default_handler(chains):
     def install_and_fail():
         loop = asyncio.get_running_loop()
         loop.set_exception_handler(lambda _, context: chains and loop.default_exception_handler(context))
@@ -206,7 +206,7 @@ def test_exception_given_to_a_custom_loop_handler_fails_the_run_only_if_passed_t
     )
 
 
-def test_killed_processes_leave_no_warning_for_a_later_test():
+def test_killed_simulated_processes_cause_no_unclosed_file_or_unawaited_coroutine_warnings():
     class Untidy(Tutorial):
         @asynccontextmanager
         async def start(self, place):
@@ -227,7 +227,7 @@ class Revisioned(dict):
 
 
 @pytest.mark.parametrize("differs", [False, True])
-def test_extra_attribute_of_a_collection_that_differs_between_nodes_is_noted_without_failing(differs):
+def test_simulation_passes_with_a_note_if_nodes_differ_only_in_an_attribute_of_a_collection_subclass(differs):
     program = Tutorial()
     program.state = lambda replica: [Revisioned(replica.state, differs and replica.node.config.id, replica)]
     result = run_briefly(program)
@@ -235,7 +235,7 @@ def test_extra_attribute_of_a_collection_that_differs_between_nodes_is_noted_wit
     assert any("Revisioned._revision" in sentence for sentence in result.unchecked) == differs
 
 
-def test_violation_points_out_state_that_nodes_share_through_a_class_variable():
+def test_simulator_reports_that_nodes_share_one_list_if_their_state_is_a_class_variable():
     def apply_entry(replica, entry):
         TUTORIAL.Replica.apply_entry(replica, entry)
         replica.seen.append(entry.index)
@@ -245,7 +245,7 @@ def test_violation_points_out_state_that_nodes_share_through_a_class_variable():
     assert "contain the same list. All nodes share" in run_briefly(program).violation.detail
 
 
-def test_failure_report_has_no_terminal_escapes_and_survives_a_non_string_describe(tmp_path):
+def test_failure_is_reported_without_terminal_escapes_even_if_program_describe_returns_a_non_string(tmp_path):
     def apply_entry(replica, entry):
         TUTORIAL.Replica.apply_entry(replica, entry)
         if replica.state:
@@ -260,5 +260,5 @@ def test_failure_report_has_no_terminal_escapes_and_survives_a_non_string_descri
     assert list(tmp_path.glob("*.html"))
 
 
-def test_missing_module_is_reported_as_unsupported():
+def test_simulator_reports_a_program_that_imports_an_uninstalled_module_as_unsupported():
     assert run_briefly(doing(lambda: __import__("not_installed"))).violation.invariant == "unsupported"

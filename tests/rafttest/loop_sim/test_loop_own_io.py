@@ -37,7 +37,7 @@ def test_log_that_never_syncs_causes_a_violation_that_names_the_unsynced_file():
     assert "unsynced changes of log; --without unsynced" in violation.detail
 
 
-def test_log_that_never_syncs_passes_with_a_note_if_loss_of_unsynced_writes_is_disabled():
+def test_log_without_fsync_passes_with_advice_to_run_check_crashes_if_write_loss_is_not_simulated():
     result = run_last_phases(changed(sync=nothing), without=["unsynced", "last-lag"])
     assert result, str(result)
     assert ["check_crashes" in sentence for sentence in result.unchecked] == [True]
@@ -87,7 +87,7 @@ def test_simulator_detects_a_message_decoder_that_drops_a_field(monkeypatch):
     assert first_violation(OwnIo()).invariant == "unchanged-messages"
 
 
-def test_log_rewritten_in_place_fails_with_a_report_of_when_the_node_was_killed():
+def test_simulator_detects_a_log_rewritten_in_place_and_says_the_node_died_just_after_opening_it():
     def rewrite(log, line):
         content = Path("log").read_bytes()
         with open("log", "wb") as file:

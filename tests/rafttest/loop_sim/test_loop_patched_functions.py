@@ -12,7 +12,7 @@ RECORD = ROOT / "docs/contributing/decisions/0011-what-sim-loop-replaces.md"
 NOT_EVERYWHERE = {"fcntl.fcntl", "os.fdatasync", "os.fork", "os.pwritev", "os.sync", "anyio.to_thread.run_sync"}
 
 
-def test_decision_record_lists_exactly_the_functions_that_the_simulator_patches(monkeypatch):
+def test_docs_list_exactly_the_standard_library_functions_that_the_simulator_patches(monkeypatch):
     for name in ("random.seed", "sys.set_asyncgen_hooks", "rafttest.loop_sim.clocks._read_time_zone"):
         monkeypatch.setattr(name, Mock())
     patches, simulation = Mock(), Mock()

@@ -81,7 +81,7 @@ class Interrupted(Tutorial):
     [partial, lambda real: wraps(real)(partial(real)), lambda real: SimpleNamespace(func=real)],
     ids=["partial", "decorated partial", "attribute"],
 )
-def test_log_that_calls_an_unpatched_reference_to_fsync_passes_with_an_unchecked_syncs_warning(store):
+def test_program_that_syncs_through_a_saved_os_fsync_passes_with_a_warning_that_syncs_are_unchecked(store):
     holder = store(os.fsync)
     with pytest.warns(UncheckedSyncsWarning, match=r"Seed 1 .* has held os\.fsync") as caught:
         result = run_power_losses(syncing_by(lambda file: holder.func(file.fileno())))
@@ -90,7 +90,7 @@ def test_log_that_calls_an_unpatched_reference_to_fsync_passes_with_an_unchecked
     assert "has held os.fsync" in result.unchecked[0]
 
 
-def test_missing_sync_is_detected_despite_unused_references_to_fsync(monkeypatch):
+def test_simulator_detects_a_missing_fsync_although_unrelated_test_code_refers_to_os_fsync(monkeypatch):
     @dataclass
     class Settings:
         sync: object = os.fsync
@@ -108,7 +108,7 @@ def test_missing_sync_is_detected_despite_unused_references_to_fsync(monkeypatch
         assert_missing_sync_is_found()
 
 
-def test_missing_sync_is_detected_even_if_an_unreachable_object_holds_the_unpatched_fsync():
+def test_simulator_detects_a_missing_fsync_although_uncollected_garbage_refers_to_os_fsync():
     garbage = [os.fsync]
     garbage.append(garbage)
     gc.collect()  # Now it is too old for the collection at the end of a run.
@@ -122,7 +122,7 @@ def test_missing_sync_is_detected_while_fsync_is_mocked():
         assert_missing_sync_is_found()
 
 
-def test_failing_seed_is_not_rerun_if_no_object_holds_the_unpatched_fsync():
+def test_failing_seed_is_simulated_only_once_if_user_code_saved_no_reference_to_os_fsync():
     first_starts = []
 
     class Counted(Forgets):
@@ -136,14 +136,14 @@ def test_failing_seed_is_not_rerun_if_no_object_holds_the_unpatched_fsync():
 
 
 @pytest.mark.filterwarnings("error")
-def test_passing_seed_does_not_warn_about_a_stored_fsync_reference():
+def test_passing_simulation_emits_no_warning_even_if_user_code_saved_a_reference_to_os_fsync():
     _holder = [os.fsync]
     assert run_power_losses(OwnIo())
     assert run(1, program=NeverSyncs(), seconds=0, without=[*ONLY_POWER, "unsynced"], pages=None)
 
 
 @pytest.mark.filterwarnings("error")
-def test_sim_loop_prints_that_syncs_were_not_checked_if_an_object_holds_the_unpatched_fsync(capsys):
+def test_sim_loop_says_it_did_not_look_for_missing_syncs_if_user_code_saved_a_reference_to_os_fsync(capsys):
     _holder = [os.fsync]
     assert (
         main(["sim-loop", f"{__name__}:NeverSyncs", "--seed=1", "--seconds=0", "--without", ",".join(ONLY_POWER)]) == 0
@@ -159,7 +159,7 @@ def test_reproduction_commands_include_pythonhashseed_if_it_is_fixed(hash_seed, 
     assert capsys.readouterr().out.count(f"again: {start}python -m") == 2
 
 
-def test_unreachable_new_member_gets_advice_about_addresses_and_not_snapshots():
+def test_simulator_advises_on_addresses_and_not_snapshots_if_peers_cannot_reach_a_new_member():
     class Unconnected(Tutorial):
         def transport(self, node):
             peers = {id: self.module.ADDRESSES[id] for id in (1, 2, 3, node.config.id)}
@@ -170,7 +170,7 @@ def test_unreachable_new_member_gets_advice_about_addresses_and_not_snapshots():
     assert "make a snapshot" not in detail
 
 
-def test_failure_is_reported_if_it_recurs_in_a_rerun_that_keeps_unsynced_writes(tmp_path):
+def test_simulator_reports_a_bug_unrelated_to_syncs_even_if_user_code_saved_a_reference_to_os_fsync(tmp_path):
     _holder = [os.fsync]
     detail = run_power_losses(Forgets(), tmp_path).violation.detail
     assert "unsynced changes" not in detail
@@ -178,7 +178,7 @@ def test_failure_is_reported_if_it_recurs_in_a_rerun_that_keeps_unsynced_writes(
     assert f"page: {tmp_path}" in detail
 
 
-def test_reproduction_commands_disable_write_loss_if_an_object_holds_the_unpatched_fsync(tmp_path, capsys):
+def test_printed_rerun_commands_disable_loss_of_unsynced_writes_if_user_code_saved_os_fsync(tmp_path, capsys):
     _holder = [os.fsync]
     flags = ["--seed", "1", "--seconds", "0", "--without", ",".join(ONLY_POWER), "--pages", str(tmp_path)]
     assert main(["sim-loop", f"{__name__}:Forgets", *flags]) == 1
@@ -205,7 +205,9 @@ def test_pytest_fail_in_the_simulated_program_is_a_violation():
     assert run_calmly(doing(lambda: pytest.fail("wrong"))).violation.invariant == "no-exception"
 
 
-def test_run_leaves_no_objects_gc_frozen_even_if_the_freeze_count_starts_above_zero(monkeypatch, request):
+def test_older_objects_stay_collectable_after_a_simulation_even_if_gc_freeze_count_began_above_zero(
+    monkeypatch, request
+):
     def cycle():
         pass
 

@@ -77,14 +77,14 @@ def test_frozen_copy_of_a_state_is_unaffected_by_later_mutation():
     assert copy == frozen({"a": [1], "b": {2}, "c": {"d": 3}})
 
 
-def test_copying_a_state_reports_the_type_of_an_uncopyable_object_as_skipped():
+def test_copying_application_state_skips_an_uncopyable_object_and_reports_its_type():
     skipped = []
     with closing(sqlite3.connect(":memory:")) as connection:
         freeze({"database": connection}, skipped.append)
     assert skipped == [sqlite3.Connection]
 
 
-def test_differing_date_is_reported_as_readable_text():
+def test_state_comparison_prints_a_differing_date_in_iso_format():
     assert first_difference(frozen(date(2020, 1, 1)), frozen(date(2020, 1, 2)))[2] == "'date 2020-01-02'"
 
 

@@ -74,7 +74,7 @@ def test_simulator_detects_replicated_state_that_depends_on_randomness_or_a_cloc
     assert "state['extra'] is " in violation.detail
 
 
-def test_simulator_detects_a_snapshot_restore_that_loses_a_key_at_the_snapshots_index():
+def test_simulator_detects_a_key_lost_in_a_snapshot_restore_and_names_that_snapshots_index():
     def restore(replica, snapshot):
         replica.state = {key: value for key, value in json.loads(snapshot.data or "{}").items() if key != "a"}
 
@@ -192,13 +192,13 @@ def test_unhandled_exception_in_a_background_task_is_a_violation_that_names_its_
     )
 
 
-def test_undeclared_exception_from_a_call_fails_with_advice_to_extend_program_errors():
+def test_simulator_fails_on_an_undeclared_client_exception_and_advises_adding_it_to_program_errors():
     program = Tutorial()
     program.errors = ()
     assert "add the exception to Program.errors" in first_violation(program).detail
 
 
-def test_minimal_program_passes_with_each_skipped_check_listed():
+def test_simulator_passes_a_program_without_optional_methods_and_lists_each_check_that_it_skipped():
     class Least(Program):
         errors = Tutorial.errors
 
@@ -215,14 +215,14 @@ def test_minimal_program_passes_with_each_skipped_check_listed():
     assert_gaps(run(1, program=Least(), seconds=0, without=["last-lag"]), words)
 
 
-def test_linearizability_search_over_budget_is_listed_as_unchecked(monkeypatch):
+def test_simulator_reports_linearizability_as_unchecked_if_the_check_exceeds_its_step_limit(monkeypatch):
     monkeypatch.setattr(clients, "_SEARCH_STEPS", 3)
     result = run(1, program=Tutorial(), seconds=2)
     assert_gaps(result, ["no verdict"])
     assert "unchecked: There is no verdict" in str(result)
 
 
-def test_program_with_tls_passes_with_tls_listed_as_unchecked():
+def test_simulator_passes_a_program_that_uses_tls_and_reports_that_tls_was_not_checked():
     secret = Secret(secrets.token_hex(32))
 
     class WithTls(Tutorial):

@@ -197,7 +197,7 @@ def test_data_of_large_snapshots_is_left_out_of_the_recording(tmp_path: Path) ->
         assert player.state_differs(following.opening) == []
 
 
-def test_over_90_percent_of_storage_responses_are_recorded_by_number_instead_of_in_full(
+def test_over_90_percent_of_storage_responses_are_recorded_as_short_references_instead_of_in_full(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     _, files = recorded_history(monkeypatch, tmp_path, "asynchronous", 1)
@@ -257,7 +257,7 @@ def test_unusable_folder_stops_the_recording_but_not_the_node(tmp_path: Path, ca
     assert "node 1 is not recorded any more" in caplog.text
 
 
-def test_a_clock_that_fails_ends_the_recording(tmp_path: Path) -> None:
+def test_exception_from_the_clock_callback_stops_the_recording_but_not_the_node(tmp_path: Path) -> None:
     def broken() -> float:
         raise RuntimeError("no time")
 
@@ -443,7 +443,7 @@ def test_calls_with_invalid_arguments_are_recorded_as_notes_and_replay_still_mat
     assert player.node.export_state() == node.export_state()
 
 
-def test_unencodable_message_begins_a_new_segment(tmp_path: Path) -> None:
+def test_recording_continues_in_a_new_file_and_still_replays_after_an_unencodable_message(tmp_path: Path) -> None:
     """A node records its inputs to a file for later replay. It receives a message that is nested too deeply to be
     recorded. It refuses the message and counts the refusal, so its state changes without a record. It must begin a new
     file from its current state, so that a replay still ends in the same state as the node.
@@ -574,7 +574,7 @@ def test_recording_of_a_node_driven_by_ready_loop_replays_to_its_applied_index(t
     assert play_all(path).node.basic_status().applied == 3
 
 
-def test_colliding_recordings_log_advice_to_use_separate_directories(tmp_path, caplog):
+def test_nodes_with_the_same_id_recording_to_one_directory_log_advice_to_use_separate_directories(tmp_path, caplog):
     nodes = [RecordingNode(Config(id=7, storage=MemoryStorage()), tmp_path, segment_bytes=1024) for _ in "ab"]
     for node in nodes:
         for _ in range(1000):

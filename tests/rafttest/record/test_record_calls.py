@@ -47,7 +47,7 @@ def test_every_node_method_is_either_recorded_or_listed_as_not_recorded() -> Non
     assert recorded & NOT_RECORDED == set()
 
 
-def test_call_table_covers_every_input_record_kind() -> None:
+def test_every_kind_of_input_record_maps_to_a_node_call() -> None:
     assert CALLS.keys() == {kind for kind in RecordKind if kind.is_input()}
 
 
@@ -67,11 +67,11 @@ def test_call_arguments_round_trip_through_their_encoding(call: Call) -> None:
     assert call.describe(arguments).startswith(f"{call.name}(")
 
 
-def test_storage_random_and_logger_calls_are_numbered_consecutively() -> None:
+def test_recording_format_gives_storage_random_and_logger_methods_consecutive_codes_from_zero() -> None:
     assert [question.number for question in QUESTIONS] == list(range(len(QUESTIONS)))
 
 
-def test_recorder_covers_the_calls_that_a_running_node_makes_to_storage_random_and_logger() -> None:
+def test_recorder_supports_each_storage_random_and_logger_method_that_a_running_node_calls() -> None:
     # Only the node's constructor calls `initial_state`, and the constructor is not recorded.
     assert {question.name for question in QUESTIONS} == (methods(Storage) - {"initial_state"}) | {"randrange", "log"}
 

@@ -171,7 +171,7 @@ def test_run_trace_refuses_a_recording_and_points_to_replay(scenario: Path) -> N
         rafttest.run_trace(scenario)
 
 
-def test_altered_proposal_is_reported_as_a_difference_at_the_next_ready(scenario: Path) -> None:
+def test_replay_of_a_recording_with_an_altered_proposal_reports_a_difference_at_the_next_ready(scenario: Path) -> None:
     segment = read_segment(scenario)
     propose = inputs(segment, RecordKind.PROPOSE)[2]
     other = replace(segment.records[propose], body=framed(b"value X") + b"\0\0")
@@ -198,7 +198,7 @@ def test_recording_with_a_deleted_input_record_replays_with_a_difference_or_a_da
 
 
 @pytest.mark.parametrize("change", ["another answer", "another question", "no answer", "one answer more"])
-def test_altered_random_draws_are_reported_as_a_difference(change: str, tmp_path: Path) -> None:
+def test_replay_of_a_recording_with_altered_random_numbers_reports_a_difference(change: str, tmp_path: Path) -> None:
     alone = Alone(tmp_path)
     # Bootstrapping draws a random election timeout, and the node campaigns when that timeout has passed.
     alone.node.bootstrap([Peer(1)])
@@ -369,7 +369,9 @@ def test_parsing_arbitrary_bytes_as_a_segment_raises_only_recording_errors(data:
 
 @pytest.mark.slow
 @given(st.data())
-def test_mutated_records_replay_or_raise_a_typed_error(files: list[Path], data: st.DataObject) -> None:
+def test_replay_of_randomly_corrupted_records_raises_nothing_but_recording_error(
+    files: list[Path], data: st.DataObject
+) -> None:
     segment = read_segment(data.draw(st.sampled_from(files[:4])))
     records = list(segment.records)
     header = segment.header
@@ -393,7 +395,7 @@ def test_mutated_records_replay_or_raise_a_typed_error(files: list[Path], data: 
         st.tuples(st.sampled_from(sorted(set(RecordKind) - {RecordKind.HEADER})), st.binary(max_size=40)), max_size=6
     )
 )
-def test_random_records_replay_or_raise_a_typed_error(
+def test_replay_of_records_made_of_random_bytes_raises_nothing_but_recording_error(
     files: list[Path], made_up: list[tuple[RecordKind, bytes]]
 ) -> None:
     header = read_segment(files[0]).header

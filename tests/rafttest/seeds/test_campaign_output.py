@@ -50,7 +50,7 @@ def fail(*arguments, text="made up", shrunk_events=1):
     ],
     ids=["shorter", "equal", "longer"],
 )
-def test_failure_is_reported_as_shrunk_only_if_the_new_run_has_fewer_events(events, said, capsys):
+def test_simulator_calls_a_failure_shrunk_only_if_its_rerun_with_fewer_faults_has_fewer_events(events, said, capsys):
     fail(shrunk_events=events)
     assert said in capsys.readouterr().out
 
@@ -81,7 +81,9 @@ class Loop(Program):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("command", [["sim-loop", "my app:Loop"], ["sim-host", "--machine", "my app:Machine"]])
-def test_the_target_is_quoted_in_the_command_that_repeats_a_failure(command, tmp_path, monkeypatch, capsys):
+def test_module_name_with_a_space_is_shell_quoted_in_the_command_printed_to_reproduce_a_failure(
+    command, tmp_path, monkeypatch, capsys
+):
     (tmp_path / "my app.py").write_text(FAILS)
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.chdir(tmp_path)

@@ -117,7 +117,7 @@ def test_time_limit_aborts_shrinking_and_still_reports_the_failure(play):
 
 
 @pytest.mark.slow
-def test_time_limit_aborts_the_regression_seeds_but_the_first_new_seed_still_runs(play):
+def test_one_new_seed_still_runs_after_the_time_limit_cuts_the_regression_seeds_short(play):
     code, said, begun = play([], "--jobs", "2", corpus=["is slow", "fails", "uses up the time", "passes"])
     assert (code, begun) == (1, {101, 102, 103, 1})
     assert "seed 102 violates S1" in said

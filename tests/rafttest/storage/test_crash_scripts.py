@@ -55,7 +55,7 @@ def test_check_crashes_without_a_main_guard_fails_once_with_advice_to_add_one(tm
 
 @pytest.mark.slow
 @needs_recorder
-def test_script_with_a_main_guard_is_checked_even_if_its_store_prints(tmp_path):
+def test_check_crashes_completes_in_a_script_with_a_main_guard_even_if_the_tested_store_prints(tmp_path):
     ended = run_script(tmp_path, "if __name__ == '__main__': print(check_crashes(open_store, states=5))", "mine.py")
     assert "CrashReport(states=5," in ended.stdout, ended.stderr
 
@@ -81,6 +81,6 @@ if __name__ == "__main__":
 @pytest.mark.slow
 @needs_recorder
 @pytest.mark.parametrize("working_directory", [".", "/"])
-def test_a_store_that_uses_relative_paths_is_checked(tmp_path, working_directory):
+def test_check_crashes_completes_for_a_store_that_uses_relative_paths(tmp_path, working_directory):
     ended = run_script(tmp_path, ON_A_RELATIVE_PATH, "mine.py", working_directory)
     assert "CrashReport(states=5," in ended.stdout, ended.stderr

@@ -98,7 +98,7 @@ def test_directory_entry_change_may_be_lost_until_the_directory_is_synced() -> N
     assert trees(disk.cut()) == [{"log": b"data"}, {}]
 
 
-def test_journaled_directory_entries_persist_in_order_and_with_any_sync() -> None:
+def test_journaling_file_system_persists_new_files_in_creation_order_and_all_of_them_on_any_sync() -> None:
     disk = Disk("/root", has_journal=True, numbers={100: 0})
     for number, name in enumerate("ab", start=1):
         disk.create(number, "", f"/root/{name}", 100 + number, is_directory=False)
@@ -125,7 +125,7 @@ def test_fdatasync_of_an_in_place_overwrite_persists_no_directory_entries() -> N
 
 
 @pytest.mark.parametrize("has_journal", [False, True])
-def test_crash_state_that_keeps_all_pending_changes_equals_the_page_cache(has_journal: bool) -> None:
+def test_simulated_crash_that_keeps_all_unsynced_changes_leaves_files_exactly_as_written(has_journal: bool) -> None:
     """A simulated disk tracks each file change as synced or unsynced, and a crash keeps some of the unsynced ones. A
     change that it failed to track would always be lost, and never tested as a torn write. This test makes random
     changes, and simulates a crash that keeps all unsynced ones. The files must then hold exactly what was written.
@@ -218,7 +218,7 @@ def test_store_with_unsynced_mmap_writes_fails_the_crash_check() -> None:
 
 @pytest.mark.slow
 @needs_recorder
-def test_store_whose_writes_bypass_the_recorder_raises_recording_error() -> None:
+def test_check_crashes_raises_recording_error_for_a_store_whose_writes_it_cannot_intercept() -> None:
     with pytest.raises(RecordingError, match=r"node\.log was changed by an operation that the recorder cannot see"):
         check_crashes(Buffered, states=60)
 

@@ -58,7 +58,7 @@ def test_check_crashes_detects_data_that_is_lost_only_after_a_crash(target, prob
 @pytest.mark.slow
 @needs_recorder
 @pytest.mark.parametrize("target", ["LateVoteNotWritten", "WritesNothing"])
-def test_crash_error_for_a_single_group_storage_uses_no_multi_group_terms(target):
+def test_check_crashes_error_for_a_single_group_storage_mentions_no_groups_or_incarnations(target):
     with pytest.raises(CrashError, match="the storage: expected") as caught:
         check_crashes(f"lossy:{target}", states=20)
     assert "write 1: " in caught.value.story

@@ -95,7 +95,7 @@ def test_built_in_log_stores_pass_the_conformance_check(open_store: OpenStore) -
 
 
 @pytest.mark.parametrize("open_store", ON_DISK.values(), ids=ON_DISK)
-def test_log_store_keeps_the_last_snapshot_of_a_batch_with_an_entry_and_much_later_snapshots(
+def test_reopened_log_store_has_the_last_snapshot_of_a_batch_whose_snapshots_lie_far_beyond_its_log(
     open_store: OpenStore, tmp_path: Path
 ) -> None:
     far, farther = (Snapshot(b"", SnapshotMetadata(ConfState([1]), index, 1)) for index in (2**40, 2**41))
@@ -123,7 +123,7 @@ def test_the_example_log_store_survives_power_failures() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("store", "law"), WRONG_IN_ORDER.items(), ids=lambda one: getattr(one, "__name__", ""))
-def test_faulty_log_store_fails_the_conformance_check_with_the_expected_invariant(
+def test_check_log_store_rejects_each_faulty_store_and_names_the_invariant_that_it_breaks(
     store: type[OneFileLog], law: str
 ) -> None:
     with pytest.raises(BrokenLawError) as caught:
@@ -134,7 +134,7 @@ def test_faulty_log_store_fails_the_conformance_check_with_the_expected_invarian
 @pytest.mark.long
 @needs_recorder
 @pytest.mark.parametrize(("store", "law"), WRONG_IN_CRASHES.items(), ids=lambda one: getattr(one, "__name__", ""))
-def test_log_store_that_loses_data_fails_the_crash_check_with_the_expected_invariant(
+def test_check_crashes_rejects_each_store_that_loses_data_and_names_the_invariant_that_it_breaks(
     store: type[OneFileLog], law: str
 ) -> None:
     with pytest.raises(CrashError) as caught:
@@ -157,7 +157,7 @@ def test_memory_and_sqlite_storages_pass_the_conformance_check(make: Callable[[]
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("make", "law"), WRONG_STORAGES.items(), ids=lambda one: getattr(one, "__name__", ""))
-def test_faulty_storage_fails_the_conformance_check_with_the_expected_invariant(
+def test_check_storage_rejects_each_faulty_storage_and_names_the_invariant_that_it_breaks(
     make: type[SavedMemory], law: str
 ) -> None:
     with pytest.raises(BrokenLawError) as caught:
@@ -221,7 +221,9 @@ def test_storage_command_prints_the_violated_invariant_and_the_lost_writes(capsy
     assert "power failure; these were not synced, and were lost:\n    write of " in out
 
 
-def test_storage_command_with_the_core_flag_checks_the_read_invariants(capsys: pytest.CaptureFixture[str]) -> None:
+def test_storage_command_with_the_core_flag_checks_only_the_invariants_of_reading_from_a_storage(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     assert main(["storage", "wrong_storages:SavedMemory", "--core", "--examples", "3"]) == 0
     assert len(capsys.readouterr().out.splitlines()) == len(READ_LAWS)
 

@@ -56,7 +56,9 @@ def changes(*commands: str) -> str:
         ),
     ],
 )
-def test_conf_change_commands_print_the_expected_configuration(commands: list[str], output: str) -> None:
+def test_conf_change_commands_print_the_resulting_voters_learners_and_progress(
+    commands: list[str], output: str
+) -> None:
     assert changes(*commands) == output
 
 
@@ -219,7 +221,9 @@ class Arithmetic:
         ),
     ],
 )
-def test_inconsistent_quorum_arithmetic_is_flagged_in_the_output(fault: str, command: str, said: list[str]) -> None:
+def test_quorum_commands_flag_a_result_that_disagrees_with_an_equivalent_computation(
+    fault: str, command: str, said: list[str]
+) -> None:
     lines = QuorumEnv(Arithmetic(fault)).handle(command).splitlines()
     assert [line for line in lines if "id=" not in line and "idx" not in line] == said
 
@@ -230,7 +234,9 @@ answers = st.dictionaries(
 
 
 @given(answers, st.integers(1, 8))
-def test_correct_quorum_arithmetic_is_never_flagged_as_inconsistent(given_answers: dict[int, str], cut: int) -> None:
+def test_committed_command_flags_no_inconsistency_in_pyrafts_simple_or_joint_quorum_commit_index(
+    given_answers: dict[int, str], cut: int
+) -> None:
     ids = [str(id) for id in given_answers]
     cut = min(cut, len(ids) - 1)
     values = ",".join(given_answers.values())

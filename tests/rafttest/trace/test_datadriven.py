@@ -144,7 +144,9 @@ def test_unknown_conf_change_step_is_refused_with_etcds_error_text() -> None:
         pytest.param(Shape(takes_input=True), "do\na\n\nb", "takes one line of input", id="input of several lines"),
     ],
 )
-def test_shape_check_rejects_a_command_with_invalid_arguments_or_input(shape: Shape, line: str, complaint: str) -> None:
+def test_trace_command_with_arguments_or_input_outside_its_declared_syntax_raises_command_error(
+    shape: Shape, line: str, complaint: str
+) -> None:
     first, _, body = line.partition("\n")
     with pytest.raises(CommandError, match=complaint):
         shape.check(parse_command(first, body))
@@ -159,7 +161,7 @@ def test_shape_check_rejects_a_command_with_invalid_arguments_or_input(shape: Sh
         pytest.param(Shape(takes_input=True), "do\ninput", id="input"),
     ],
 )
-def test_shape_check_accepts_a_well_formed_command(shape: Shape, line: str) -> None:
+def test_trace_command_that_matches_its_declared_syntax_is_accepted(shape: Shape, line: str) -> None:
     first, _, body = line.partition("\n")
     shape.check(parse_command(first, body))
 
@@ -186,7 +188,9 @@ def test_parse_trace_returns_each_command_with_its_input_and_expected_output() -
         pytest.param("\t do a \n----\n", "do a", id="blanks around a command do not count"),
     ],
 )
-def test_command_line_in_a_trace_file_parses_to_the_expected_command(text: str, command: str) -> None:
+def test_trace_parser_reads_each_command_line_and_joins_lines_continued_with_a_backslash(
+    text: str, command: str
+) -> None:
     assert only(text) == parse_command(command)
 
 
@@ -211,7 +215,9 @@ def test_comment_lines_after_a_command_are_parsed_as_its_input() -> None:
         pytest.param("a\n----\nx\x0by\u2028z\n", ["x\x0by\u2028z\n"], id="only newlines end lines"),
     ],
 )
-def test_parser_extracts_the_expected_output_of_each_directive(text: str, outputs: list[str]) -> None:
+def test_trace_parser_finds_where_each_commands_expected_output_block_begins_and_ends(
+    text: str, outputs: list[str]
+) -> None:
     assert expected(text) == outputs
 
 
@@ -344,7 +350,7 @@ def test_trace_rewrite_round_trips_and_is_idempotent(texts: list[str]) -> None:
     assert rewritten(again, {one.line: text for one, text in zip(again.directives, texts, strict=True)}) == new
 
 
-def test_rewrite_changes_only_the_given_output_blocks() -> None:
+def test_rewriting_one_commands_output_leaves_the_rest_of_a_trace_unchanged() -> None:
     text = "# one\na \\\n b\n----\nINFO keep\nok  \n\n\n# two\nc\n----\nold\nold\n\n# end\n\n"
     trace = parse_trace(text)
     assert rewritten(trace, {}) == text

@@ -212,7 +212,7 @@ def test_deliver_msgs_prints_no_messages_when_none_match(command: str) -> None:
     assert campaigning().handle(command) == "no messages\n"
 
 
-def test_messages_to_nodes_that_do_not_exist_yet_may_be_dropped() -> None:
+def test_deliver_msgs_can_drop_messages_to_a_node_that_has_not_been_added_yet() -> None:
     env = run("add-nodes 1 voters=(1,9) index=2", "campaign 1", "process-ready 1")
     assert say(env, "deliver-msgs drop=9") == ["dropped: 1->9 MsgVote Term:1 Log:1/2"]
 
@@ -276,7 +276,7 @@ def test_conf_change_context_is_applied_as_application_data() -> None:
     assert env.nodes[0].storage.applied.data == b"context"
 
 
-def test_storage_snapshot_method_returns_an_empty_snapshot_on_a_node_that_only_installed_one() -> None:
+def test_trace_nodes_storage_returns_an_empty_snapshot_if_it_installed_one_but_applied_no_entry() -> None:
     env = run("add-nodes 1", "propose-conf-change 1\nl2", "stabilize", env=led(1))
     node = env.nodes[1]
     assert node.storage.last_index() == 4

@@ -57,7 +57,7 @@ def test_every_command_that_differs_is_reported(tmp_path: Path) -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("text", [GOOD_CHANGES, GOOD_QUORUM], ids=["configuration", "quorum"])
 @pytest.mark.parametrize("replacement", ["#", " ", "\n", "-", ""], ids=["other", "space", "newline", "dash", "gone"])
-def test_trace_never_matches_after_a_change_to_one_character_from_its_first_separator_on(
+def test_run_trace_detects_any_one_character_change_after_the_first_command_of_a_trace(
     tmp_path: Path, text: str, replacement: str
 ) -> None:
     path = tmp_path / "a.txt"

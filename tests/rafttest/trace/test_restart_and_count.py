@@ -39,7 +39,7 @@ def test_deliver_msgs_with_drop_and_count_neither_drops_nor_counts_storage_respo
     assert [message for message in env.messages if message.to == 2] == [response, *sent[count:]]
 
 
-def test_count_option_of_deliver_msgs_limits_the_messages_that_a_cluster_subclass_sees() -> None:
+def test_subclass_of_interaction_cluster_sees_only_as_many_messages_as_deliver_msgs_count_allows() -> None:
     seen: list[Message] = []
 
     class Watching(InteractionCluster):
@@ -79,7 +79,7 @@ def test_invalid_restart_or_count_argument_raises_command_error_and_leaves_the_c
 
 
 @pytest.mark.parametrize(("restarted", "other"), [(2, 3), (3, 2)])
-def test_a_restart_drops_the_storage_responses_of_that_node_alone(restarted: int, other: int) -> None:
+def test_restart_command_drops_pending_storage_responses_of_the_restarted_node_only(restarted: int, other: int) -> None:
     env = run("propose 1 a", "process-ready 1", "deliver-msgs 2 3", env=led(3, "async-storage-writes=true"))
     run("process-ready 2 3", "process-append-thread 2 3", env=env)
     before = list(env.messages)

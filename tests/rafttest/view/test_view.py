@@ -122,7 +122,7 @@ def test_timeline_has_a_section_for_each_command_that_produced_events(election: 
     assert [election.events[one.event].moment for one in election.sections] == [1, 3, 4, 5, 6, 7]
 
 
-def test_request_event_includes_the_error_that_the_request_returned(tmp_path: Path) -> None:
+def test_timeline_shows_a_failed_request_together_with_its_error_message(tmp_path: Path) -> None:
     timeline = of_text(tmp_path, steps("add-nodes 1 voters=(1) index=10", "propose 1 early"))
     assert first(timeline, Kind.REQUEST, 1).text == "propose 1 early\nraft proposal dropped"
     assert timeline.events[-1].kind is Kind.NOTE
@@ -551,7 +551,7 @@ def heartbeat(term: int = 1) -> Message:
     return Message(MessageType.MsgHeartbeat, 1, 2, term)
 
 
-def test_equal_messages_from_unrecorded_peers_are_separate_timeline_messages() -> None:
+def test_timeline_does_not_merge_identical_messages_received_from_unrecorded_peers() -> None:
     """A recording of one node has no send events of its peers to match received messages with. The timeline must
     therefore treat each received message as a new one, even if it equals an earlier one.
     """
@@ -560,7 +560,7 @@ def test_equal_messages_from_unrecorded_peers_are_separate_timeline_messages() -
     assert [event.message for event in events] == [0, 1, 2]
 
 
-def test_received_message_is_matched_to_its_send_by_identity_or_else_by_equality() -> None:
+def test_timeline_links_a_received_message_to_its_send_event_by_identity_or_else_by_equality() -> None:
     recorder = Recorder(Timeline(""), lambda _: None)
     sent = heartbeat()
     recorder.sent(0, sent)
@@ -570,7 +570,9 @@ def test_received_message_is_matched_to_its_send_by_identity_or_else_by_equality
     assert recorder.arrived(Kind.LOSE, 4, heartbeat(2)).message == 2
 
 
-def test_matching_a_received_message_takes_one_encoding_regardless_of_history(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_timeline_encodes_each_received_message_once_however_many_messages_came_before(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     encoded = 0
     encode_one = codec.encode_message
 

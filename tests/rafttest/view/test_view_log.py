@@ -46,7 +46,7 @@ def shown(log: SharedLog) -> list[tuple[int, int]]:
     ],
     ids=["appended", "in part there", "replaced", "cut off", "all cut off"],
 )
-def test_deriving_a_log_appends_or_truncates_without_changing_the_original(
+def test_appending_to_or_truncating_a_shared_log_returns_a_new_log_and_leaves_the_original_unchanged(
     index: int, added: list[Entry], expected: list[tuple[int, int]]
 ) -> None:
     before = SharedLog(1, entries(1, 1, 3))
@@ -137,7 +137,9 @@ def recorded(folder: Path, rounds: int) -> Path:
     return segment
 
 
-def test_each_message_received_in_a_recording_is_a_separate_timeline_message(tmp_path: Path) -> None:
+def test_timeline_of_a_recording_shows_each_received_message_separately_even_if_some_are_identical(
+    tmp_path: Path,
+) -> None:
     timeline = timeline_of_recording(recorded(tmp_path, 3))
     received = [event.message for event in timeline.of_kind(Kind.RECEIVE)]
     assert len(received) == len(set(received)) == 9

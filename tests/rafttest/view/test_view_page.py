@@ -216,7 +216,7 @@ def test_node_table_shows_the_states_at_the_selected_event(browser: Browser, sma
     ],
     ids=["end", "home", "ten", "same type", "same node", "back", "node 3", "follow", "turn", "lane below"],
 )
-def test_each_navigation_key_selects_the_expected_event(
+def test_navigation_keys_jump_to_the_first_or_last_event_or_step_by_count_type_or_node(
     browser: Browser, small: tuple[Timeline, Path], key: str, modifiers: int, expected: int
 ) -> None:
     _, path = small

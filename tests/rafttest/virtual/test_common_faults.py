@@ -27,7 +27,7 @@ simulators = pytest.mark.parametrize(
 
 @pytest.mark.long
 @simulators
-def test_each_fault_shared_by_all_simulators_is_observed_in_runs_that_enable_it(
+def test_every_simulator_really_injects_each_common_fault_type_when_it_is_enabled(
     make_run, simulate, faults, common, monkeypatch
 ):
     seen = watch_effects(monkeypatch)

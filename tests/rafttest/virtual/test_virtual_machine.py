@@ -70,7 +70,9 @@ def test_program_does_not_run_while_paused_or_after_its_machine_restarts(loop):
 
 
 @pytest.mark.parametrize(("loses_power", "expected"), [(False, (0, set())), (True, (3, {1}))])
-def test_on_death_callback_runs_once_and_already_sees_the_writes_lost_by_the_kill(loop, loses_power, expected):
+def test_on_death_callback_runs_once_when_a_machine_is_killed_and_after_any_writes_are_lost(
+    loop, loses_power, expected
+):
     machine, deaths = start(loop, 1), []
     machine.on_death = lambda: deaths.append((machine.lost_writes, set(loop.network.dark)))
     machine.kill(loses_power=loses_power)
@@ -100,7 +102,7 @@ def test_a_slow_link_delays_both_ways_until_the_machine_is_healed(loop):
     assert loop.run_until_complete(client.run(connect())) == pytest.approx(2 * LATENCY)
 
 
-def test_ending_faults_waits_for_a_running_custom_fault_and_heals_pauses_and_cuts(loop):
+def test_stopping_fault_injection_awaits_a_running_fault_then_resumes_machines_and_restores_links(loop):
     machine = start(loop, 1)
     faults, events = Faults([machine, start(loop, 2)]), []
     faults.pause_seconds = 1e6

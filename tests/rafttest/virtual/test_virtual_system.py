@@ -190,7 +190,7 @@ def close(scene: Scene, here: Process, there: Process, server: Talker, client: T
         pytest.param(close, ["2 client: closed", "3 server: last", "3 server: closed"], id="what was written arrives"),
     ],
 )
-def test_connection_delays_data_or_reports_its_loss_after_a_cut_kill_or_close(
+def test_simulated_connection_delays_data_on_a_cut_link_and_is_lost_when_its_peer_dies_or_closes(
     scene: Scene, happening: Callable[..., None], heard: list[str]
 ) -> None:
     happening(scene, *connected(scene))

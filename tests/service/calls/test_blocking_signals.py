@@ -178,7 +178,7 @@ def test_a_blocking_call_that_polls_for_ctrl_c_passes_on_the_coroutines_result_o
 
 @pytest.mark.slow
 @pytest.mark.parametrize("closes", [False, True])
-def test_a_swallowed_lock_lost_error_is_raised_at_exit_and_logged_unless_the_client_closed(
+def test_a_swallowed_lock_lost_error_is_reraised_on_release_and_logged_unless_the_client_closed(
     node, address, closes, caplog
 ):
     may_answer, swallowed = threading.Event(), []

@@ -30,7 +30,7 @@ async def test_the_last_voter_keeps_serving_while_removed_replicas_still_run():
 
 
 @virtual
-async def test_an_empty_replica_with_another_cluster_name_does_not_stop_the_only_voter():
+async def test_a_sole_voter_keeps_serving_when_an_empty_replica_starts_with_a_different_cluster_name():
     cluster = await founded(1)
     await roll(cluster, 3)
     cluster._template = replace(cluster._template, cluster="misspelled")

@@ -156,7 +156,7 @@ def test_a_crash_after_any_write_of_the_bootstrap_still_yields_one_complete_clus
 
 @pytest.mark.slow
 @virtual
-async def test_the_state_machine_records_the_hosts_cluster_id_despite_readiness_probes_during_bootstrap():
+async def test_readiness_probes_during_bootstrap_do_not_give_the_state_machine_a_wrong_cluster_id():
     cluster = Replicas(APP, 3, QUICK)
     await cluster.start()
 
@@ -391,7 +391,7 @@ async def test_a_member_stays_a_voter_if_its_volume_returns_before_its_replaceme
 
 @pytest.mark.slow
 @virtual
-async def test_a_volume_that_was_replaced_before_it_had_a_log_is_refused_when_it_returns():
+async def test_a_joiner_replaced_before_it_received_a_log_is_refused_when_it_returns_with_its_old_volume():
     cluster = await founded()
     cluster[2].empty()
     cluster.wrote = lambda one, records: any(isinstance(each, Admission) for each in records) and one.kill()
@@ -410,7 +410,7 @@ async def test_a_volume_that_was_replaced_before_it_had_a_log_is_refused_when_it
 
 @pytest.mark.slow
 @virtual
-async def test_recovery_is_not_advised_during_an_election():
+async def test_replicas_do_not_advise_a_forced_recovery_while_they_elect_a_new_leader():
     cluster = await founded()
     (await cluster.leader()).kill()
     for _ in range(100):
@@ -484,7 +484,7 @@ async def test_unlisted_replicas_join_as_learners_and_can_all_leave_at_once():
 
 @pytest.mark.slow
 @virtual
-async def test_a_learner_that_was_removed_while_it_was_down_is_told_so():
+async def test_a_learner_that_was_removed_while_down_reports_its_removal_after_it_restarts():
     cluster = await founded()
     learner = cluster.scale_up()
     await cluster.start()
@@ -602,7 +602,7 @@ async def test_a_wiped_replica_replaces_its_predecessor_once_its_advertised_addr
 
 @pytest.mark.slow
 @virtual
-async def test_voters_that_restart_during_a_stalled_replacement_are_ready():
+async def test_restarted_voters_become_ready_while_the_replacement_of_another_member_is_stalled():
     cluster = await founded()
     cluster[3].empty()
     await kill_once_it_is_being_added(cluster, cluster[3])

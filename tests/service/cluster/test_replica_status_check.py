@@ -173,7 +173,7 @@ async def test_a_diverged_replica_is_unready_until_its_volume_is_emptied():
     ids=["digest", "field"],
 )
 @virtual
-async def test_a_rollout_that_adds_a_digest_or_a_field_reports_no_divergence(added):
+async def test_status_check_reports_no_divergence_while_a_rollout_adds_a_digest_method_or_a_state_field(added):
     cluster = Replicas(tally(), 3, QUICK)
     await cluster.start()
     await ready(cluster)
@@ -216,7 +216,7 @@ async def test_after_a_digest_change_divergence_is_reported_only_among_updated_r
 
 @pytest.mark.parametrize("inherits", [False, True])
 @virtual
-async def test_a_rollout_that_adds_a_field_read_by_an_unchanged_digest_reports_no_divergence(inherits):
+async def test_status_check_reports_no_divergence_while_a_rollout_adds_a_field_that_a_custom_digest_reads(inherits):
     def digest(state):
         return f"{state.total} {getattr(state, 'note', None)}".encode()
 

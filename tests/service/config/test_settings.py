@@ -120,7 +120,7 @@ def test_new_cluster_false_also_forbids_bootstrap_for_a_node_with_a_fixed_id(tmp
     assert start(Settings(**given)) == start(Settings(new_cluster=False, **given)) == 1
 
 
-def test_a_replica_without_a_node_id_demands_a_data_dir_setting_if_a_pyraft_data_n_directory_exists(
+def test_a_start_without_node_id_or_data_dir_is_refused_if_a_numbered_default_data_directory_exists(
     tmp_path, monkeypatch
 ):
     monkeypatch.chdir(tmp_path)

@@ -174,7 +174,7 @@ async def test_a_default_is_copied_for_each_call(raft_cluster):
     assert await node.call(Bank.tag, "b", "new") == {"a": ["vip"], "b": ["new"]}
 
 
-async def test_a_value_with_fields_that_the_parameter_lacks_is_refused(raft_cluster):
+async def test_a_command_argument_with_a_field_that_its_declared_type_lacks_raises_argument_error(raft_cluster):
     node = (await raft_cluster(Service(Bank), size=1, replay=False))[1]
     for wrong, name in [({"dayly": 5}, "dayly"), (order()(1), "id"), (WeeklyLimits(1, 7), "weekly")]:
         with pytest.raises(ArgumentError, match=rf"Bank\.limit: Limits has no field '{name}'"):
@@ -183,7 +183,7 @@ async def test_a_value_with_fields_that_the_parameter_lacks_is_refused(raft_clus
     assert await node.call(Bank.limit, {"daily": 5}) == await node.call(Bank.limit, Limits(5)) == Limits(5)
 
 
-async def test_the_attributes_of_an_exception_have_their_annotated_types(raft_cluster):
+async def test_attributes_of_a_commands_exception_reach_the_caller_with_their_annotated_types(raft_cluster):
     with pytest.raises(OverdrawnError) as caught:
         await (await raft_cluster(Service(Bank), size=1, replay=False))[1].call(Bank.draw)
     assert vars(caught.value) == {"short": Decimal("1.50"), "days": (1, 2), "limits": Limits(3), "other": [1, 2]}

@@ -286,7 +286,7 @@ def test_a_task_that_requests_a_lock_it_holds_gets_an_error_instead_of_a_deadloc
 
 
 @pytest.mark.slow
-def test_a_lock_request_delayed_beyond_its_ttl_logs_a_missing_quorum_as_a_cause(caplog):
+def test_a_client_logs_a_missing_quorum_as_a_cause_if_a_lock_request_gets_no_answer_within_its_ttl(caplog):
     async def main():
         nodes = await start_cluster(Service(), size=3, replay=False)
         await nodes.leader()
@@ -392,7 +392,7 @@ def test_losing_a_lock_does_not_interrupt_a_task_that_handed_it_off_with_pop_all
     on_node(test)
 
 
-def test_losing_a_lock_does_not_interrupt_a_task_that_dropped_the_locks_exit_stack():
+def test_losing_a_lock_does_not_interrupt_a_task_that_passed_it_on_in_an_exit_stack_and_kept_no_reference():
     async def test(nodes):
         stack = AsyncExitStack()
         await stack.enter_async_context(nodes.client().lock("a", ttl=1))

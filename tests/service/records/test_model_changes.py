@@ -99,7 +99,7 @@ def test_rewriting_a_record_with_an_unknown_field_stores_defaults_only_if_that_f
 
 
 @pytest.mark.parametrize(("strict", "stored"), [(False, {"plan": "free"}), (True, {})])
-def test_the_default_of_an_attrs_object_is_stored_beside_unknown_fields_unless_the_table_is_strict(strict, stored):
+def test_only_a_non_strict_table_stores_default_values_of_an_attrs_record_that_has_unknown_fields(strict, stored):
     @attrs.define
     class User:
         plan: str = "free"
@@ -116,7 +116,9 @@ def test_the_default_of_an_attrs_object_is_stored_beside_unknown_fields_unless_t
 
 @each_kind
 @pytest.mark.parametrize("strict", [True, False])
-def test_moving_a_copy_with_unknown_fields_is_refused_if_strict_and_otherwise_logged_once(define, strict, caplog):
+def test_moving_a_copied_record_with_unknown_fields_raises_in_a_strict_table_and_otherwise_warns_once(
+    define, strict, caplog
+):
     table = Table("t/", define(item=str, count=int), strict=strict)
 
     async def move_copies(tx):
@@ -162,7 +164,7 @@ def test_writing_an_attrs_object_replaces_a_stored_record_that_its_class_cannot_
     assert outcome(write, {"a": {"id": 1, "title": "Ada"}}) == {"a": {"id": 1, "name": "Ada"}}
 
 
-def test_a_strict_table_accepts_a_copied_record_at_a_key_first_set_to_the_original_or_deleted():
+def test_a_strict_table_accepts_a_copied_record_after_its_target_key_is_deleted_or_set_to_the_original():
     table = Table("t/", Order, strict=True)
 
     async def move_copies(tx):
@@ -203,7 +205,7 @@ def test_rewriting_a_record_as_a_new_class_keeps_unknown_fields_if_read_first_an
 
 
 @each_kind
-def test_list_items_keep_unknown_fields_when_reread_or_mutated_after_the_write(define):
+def test_list_items_keep_unknown_fields_when_a_transaction_writes_then_mutates_and_rereads_their_record(define):
     table = Table("t/", define(lines=list[define(item=str, count=int)]), strict=True)
 
     async def change_each(tx):
@@ -220,7 +222,7 @@ def test_list_items_keep_unknown_fields_when_reread_or_mutated_after_the_write(d
 
 
 @each_kind
-def test_list_items_keep_unknown_fields_after_their_parent_object_is_freed(define):
+def test_list_items_keep_unknown_fields_after_the_record_that_held_them_is_garbage_collected(define):
     line = define(item=str, count=int)
     table = Table("t/", define(lines=list[line]))
 

@@ -134,7 +134,7 @@ def write_counter(stored):
     return after({"a": stored}, write)["a"]
 
 
-def test_overwriting_a_record_whose_names_are_spelled_otherwise_keeps_its_unknown_fields():
+def test_overwriting_a_record_stored_with_camel_case_field_names_keeps_its_unknown_fields():
     assert "fragile" in write_counter({"hitCount": 1, "giftNote": "fragile"}).values()
 
 

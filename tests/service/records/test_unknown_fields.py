@@ -390,7 +390,7 @@ def test_a_transaction_keeps_unknown_fields_with_their_record_or_raises_unknown_
 
 
 @pytest.mark.parametrize("name", [name for name in CASES if not name.startswith("calls_")])
-def test_writes_to_another_table_do_not_affect_which_record_keeps_unknown_fields(name):
+def test_a_transaction_preserves_unknown_fields_the_same_way_if_it_also_writes_to_a_second_table(name):
     function, stored, expected = CASES[name]
 
     @dataclass
@@ -473,7 +473,7 @@ def test_a_record_that_keeps_unknown_fields_expires_like_any_other():
 
 
 @pytest.mark.parametrize("kind", [Account, msgspec.defstruct("Account", [("balance", int)])])
-def test_unknown_fields_are_tracked_only_while_the_object_is_referenced(kind):
+def test_unknown_fields_of_a_record_stay_in_memory_only_while_the_program_references_that_record(kind):
     async def calls_read(node):
         table = node.table(Table("t/", kind))
         kept = await table.get("a")

@@ -131,7 +131,7 @@ async def test_a_background_task_cancelled_by_the_application_is_not_restarted_a
     assert ["consume" in message for message in logged(caplog, "stays ended")] == [True]
 
 
-async def test_a_task_is_named_after_its_function_or_job(raft_cluster):
+async def test_an_asyncio_background_task_is_named_after_the_function_or_singleton_job_that_it_runs(raft_cluster):
     service, names = Service(), set()
 
     async def note_name(*_):

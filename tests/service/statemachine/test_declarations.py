@@ -80,7 +80,9 @@ def call_f(service):
         (["return 7", "@property;@query;def half(self): pass;@command;def f(self):"], "its @query has no effect"),
     ],
 )
-def test_a_state_class_with_a_mistake_that_leaves_a_command_usable_is_accepted_with_a_warning(made_of, text, caplog):
+def test_a_faulty_state_class_is_accepted_with_a_warning_if_one_of_its_commands_can_still_succeed(
+    made_of, text, caplog
+):
     assert call_f(Service(state(*made_of))) == 7
     (warning,) = caplog.messages
     assert text in warning
@@ -99,7 +101,7 @@ def test_a_state_class_with_a_mistake_that_leaves_a_command_usable_is_accepted_w
         ["return 7", "@command;def f(*arguments):"],
     ],
 )
-def test_valid_constants_and_assignments_are_accepted_without_a_warning(made_of, caplog):
+def test_a_state_class_with_valid_constants_and_attribute_assignments_is_accepted_without_a_warning(made_of, caplog):
     assert call_f(Service(state(*made_of))) == 7
     assert not caplog.messages
 

@@ -195,7 +195,7 @@ def test_a_down_voter_cannot_be_removed_by_force_while_a_failed_command_waits_fo
 
 
 @pytest.mark.slow
-def test_a_failed_command_is_applied_once_a_waiting_member_restarts_with_a_fix():
+def test_a_command_that_raised_while_one_member_was_down_is_applied_once_another_restarts_with_a_fix():
     async def test():
         nodes = await start()
         away, (one, other) = await fail_beside_a_member_that_is_down(nodes)
@@ -209,7 +209,7 @@ def test_a_failed_command_is_applied_once_a_waiting_member_restarts_with_a_fix()
 
 
 @pytest.mark.slow
-def test_a_failed_command_is_applied_if_the_down_member_returns_with_a_fix():
+def test_a_command_that_raised_while_a_member_was_down_is_applied_if_that_member_returns_with_a_fix():
     async def test():
         nodes = await start()
         away, waiting = await fail_beside_a_member_that_is_down(nodes)

@@ -60,7 +60,7 @@ async def test_a_declared_exception_reaches_the_caller_and_stops_no_node(raft_cl
 
 
 @pytest.mark.slow
-async def test_wrong_arguments_do_not_reach_the_log(raft_cluster):
+async def test_a_command_called_with_invalid_arguments_raises_without_adding_a_log_entry(raft_cluster):
     nodes, everyone = await callers(raft_cluster)
     applied = everyone[0].node.group.status().applied
     for caller in everyone:
@@ -287,7 +287,7 @@ async def test_upgrade_enables_new_methods_and_forbids_rollback_only_once_all_me
 
 
 @pytest.mark.long
-async def test_a_joiner_that_cannot_apply_the_log_gets_no_vote(raft_cluster):
+async def test_a_joiner_stays_a_learner_while_its_code_is_too_old_to_apply_the_log(raft_cluster):
     nodes = await raft_cluster(app2, size=1)
     with pytest.raises(TimeoutError) as caught:
         await nodes.add(app)

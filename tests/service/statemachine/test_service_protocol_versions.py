@@ -200,7 +200,7 @@ class Large(State):
 
 
 @pytest.mark.parametrize("count", [513, 1024, 1030, 70_000])
-def test_a_snapshot_encoded_in_slices_matches_msgspec_and_detects_a_wrong_type_in_the_last_slice(count):
+def test_a_large_state_snapshots_to_the_same_bytes_as_msgspec_and_raises_if_its_last_value_is_mistyped(count):
     machine = machine_of(Large)
     state = machine.states[""]
     state.rows, state.line = dict.fromkeys(range(count), "a"), [*range(count)]
@@ -214,7 +214,7 @@ def test_a_snapshot_encoded_in_slices_matches_msgspec_and_detects_a_wrong_type_i
 
 
 @pytest.mark.parametrize("place", [(0, 0), (0, 1023), (600, 5), (1023, 1)])
-def test_the_moving_window_of_a_partial_digest_eventually_covers_every_value(place):
+def test_successive_partial_digests_of_a_large_state_eventually_detect_a_difference_in_any_value(place):
     one, other = machine_of(Large), machine_of(Large)
     for machine in (one, other):
         machine.states[""].rows = {key: [0] * (1024 if key == 0 else 6) for key in range(1024)}
@@ -236,7 +236,7 @@ class Rows(State):
 
 
 @pytest.mark.slow
-def test_a_divergence_stays_reported_after_the_digest_window_moves_on():
+def test_a_divergence_stays_reported_when_later_digests_cover_only_other_parts_of_the_state():
     async def main():
         nodes = await start_cluster(Service(Rows), replay=False)
         await nodes[1].call(Rows.fill, 2000)

@@ -57,7 +57,7 @@ def test_a_snapshot_of_65536_keys_has_the_bytes_that_msgspec_writes():
     check_is_as_msgspec_writes(machine_with(values), values)
 
 
-def test_a_file_that_is_cut_short_or_too_long_is_refused_and_changes_nothing():
+def test_a_snapshot_that_is_truncated_or_has_trailing_bytes_is_refused_and_leaves_the_state_unchanged():
     data = machine_with({"a": b"1", "b": bytes(300)}).capture()()
     machine = machine_with({"kept": b"yes"})
     before = machine.digest()

@@ -99,7 +99,7 @@ def test_a_leader_change_raises_fencing_tokens_to_the_wall_clock_and_ends_no_wat
 
 
 @pytest.mark.parametrize("asks", ["client", "node"])
-def test_a_lock_request_in_a_new_term_waits_until_the_minimum_token_is_raised_to_the_wall_clock(
+def test_a_lock_request_early_in_a_new_term_waits_for_a_token_above_the_terms_wall_clock_start_time(
     clock, monkeypatch, asks
 ):
     async def raise_floor_late(*arguments):
@@ -119,7 +119,7 @@ def test_a_lock_request_in_a_new_term_waits_until_the_minimum_token_is_raised_to
 @pytest.mark.slow
 @pytest.mark.parametrize("asks", ["client", "node"])
 @pytest.mark.parametrize("leaves", ["killed", "stopped"])
-def test_a_callers_second_fencing_token_exceeds_the_wall_clock_time_of_a_leader_change_in_between(clock, asks, leaves):
+def test_a_repeated_lock_request_after_a_failover_gets_a_token_above_the_failovers_wall_clock_time(clock, asks, leaves):
     async def main():
         nodes = await start_cluster(Service())
         await asyncio.sleep(10)
@@ -141,7 +141,7 @@ def test_a_callers_second_fencing_token_exceeds_the_wall_clock_time_of_a_leader_
 
 
 @pytest.mark.slow
-def test_a_lock_request_that_outlives_its_leader_gets_a_token_raised_by_the_next_term(clock, monkeypatch):
+def test_a_lock_request_pending_during_a_failover_gets_a_token_above_the_failovers_wall_clock_time(clock, monkeypatch):
     async def raise_floor_late(*arguments):
         await asyncio.sleep(3)
         await raise_floor(*arguments)
@@ -170,7 +170,7 @@ def test_a_lock_request_that_outlives_its_leader_gets_a_token_raised_by_the_next
 
 
 @pytest.mark.slow
-def test_a_token_exceeds_the_wall_clock_even_if_the_leader_dies_just_after_raising_the_minimum_token(
+def test_a_token_exceeds_the_wall_clock_even_if_the_leader_dies_between_advancing_tokens_and_issuing_it(
     clock, monkeypatch
 ):
     async def main():
@@ -237,7 +237,7 @@ def test_tokens_rise_but_stay_near_the_wall_clock_when_leaders_with_clocks_decad
     assert tokens[-1] < 1.1 * TODAY * 10**6
 
 
-def test_the_minimum_token_is_raised_to_the_wall_clock_only_once_per_term_and_cluster_id():
+def test_fencing_tokens_jump_to_the_wall_clock_time_only_once_per_term_and_cluster_id():
     machine = machine_at(3)
     first = next_token(machine, 5, TODAY + 1)
     assert next_token(copy_of(machine), 5, TODAY + 2) == first + 1

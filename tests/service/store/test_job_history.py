@@ -103,7 +103,7 @@ def test_job_error_texts_are_escaped_and_truncated_and_survive_a_failing_str(err
 
 
 @pytest.mark.slow
-def test_job_outcomes_are_recorded_deterministically_by_the_call_that_ends_the_run(calls):
+def test_ending_a_job_run_records_its_outcome_deterministically_and_without_an_extra_request(calls):
     async def scenario():
         cluster = await start_cluster(Service())
         leader = await cluster.leader()

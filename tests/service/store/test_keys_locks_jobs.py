@@ -46,7 +46,7 @@ either = pytest.mark.parametrize(
 
 
 @either
-def test_values_come_back_as_they_were_written(pick):
+def test_key_value_store_returns_values_of_various_types_exactly_as_they_were_written(pick):
     async def test(nodes):
         kv = pick(nodes).kv
         values = {"a/": None, "a/ü": "Grüße", "a/\U0010ffff": b"\xff", "a/list": [1, 2.5, {"x": True}], "a0": 1, "a": 2}
@@ -83,7 +83,7 @@ def test_only_one_of_two_concurrent_compare_and_sets_succeeds(pick):
     on_cluster(test)
 
 
-def test_bad_arguments_are_refused_before_the_log():
+def test_key_lock_and_job_calls_with_invalid_arguments_raise_without_adding_a_log_entry():
     async def test(nodes):
         node = await nodes.leader()
         kv = node.kv

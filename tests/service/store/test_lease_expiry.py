@@ -191,7 +191,7 @@ def take_turn(parts, name, every=0):
         parts.release(name, token)
 
 
-def test_catching_up_the_lease_clock_ages_only_leases_that_began_before_its_previous_update():
+def test_time_that_the_lease_clock_adds_retroactively_shortens_old_leases_but_not_newly_granted_ones():
     parts = at_level_2()
     parts.put("old", b"", 1000, None)
     step(parts, 0)

@@ -198,7 +198,7 @@ def test_a_transaction_whose_commit_waits_for_a_range_lock_is_not_rerun():
     on_node(test)
 
 
-def test_a_scan_takes_no_range_lock_while_earlier_writers_are_waiting():
+def test_a_scanning_transaction_does_not_lock_a_key_range_while_earlier_writers_wait_for_that_range():
     async def test(nodes):
         async def spoiled_report(tx):
             await report(tx, 0.2, accounts)
@@ -242,7 +242,7 @@ def test_a_writer_commits_although_the_range_locks_queue_never_empties():
 
 
 @pytest.mark.parametrize("key", ["", "eu/", "eu/a"])
-def test_a_transaction_with_conflicts_at_a_key_and_at_its_prefix_does_not_wait_for_itself(key):
+def test_a_transaction_that_conflicts_on_both_a_key_and_a_scan_of_its_prefix_commits_without_deadlock(key):
     async def test(nodes):
         changes = [key + "b", key]
 

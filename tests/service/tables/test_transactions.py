@@ -593,7 +593,9 @@ def test_a_transaction_on_a_new_cluster_waits_until_the_last_initial_member_star
 
 
 @pytest.mark.slow
-async def test_a_transaction_conflicts_if_the_more_flag_of_a_page_it_read_changes(raft_cluster):
+async def test_a_transaction_that_read_a_page_conflicts_if_a_write_changes_whether_more_keys_follow_that_page(
+    raft_cluster,
+):
     nodes, doctors = await raft_cluster(Service()), Table("doctors/", int)
     for name in "ab":
         await nodes[1].table(doctors).set(name, 1)

@@ -169,7 +169,7 @@ def test_network_delivers_a_message_exactly_once_after_its_faults_are_turned_off
     ],
     ids=str,
 )
-def test_oracle_quorum_needs_a_majority_of_each_voter_set_and_ignores_learners(
+def test_reference_model_quorum_needs_a_majority_of_each_voter_set_and_ignores_learners(
     conf: ConfState, members: list[int], expected: bool
 ) -> None:
     assert oracle.is_quorum(conf, members) is expected
@@ -180,7 +180,7 @@ changes = st.builds(ConfChangeV2, st.lists(steps, max_size=3), st.sampled_from(T
 
 
 @given(st.lists(changes, max_size=8))
-def test_membership_oracle_and_raw_node_give_the_same_result_for_each_conf_change(asked: list[ConfChangeV2]) -> None:
+def test_reference_model_and_raw_node_give_the_same_result_for_each_conf_change(asked: list[ConfChangeV2]) -> None:
     storage = MemoryStorage()
     storage.apply_snapshot(START)
     node = RawNode(Config(id=1, storage=storage, logger=NullLogger()))

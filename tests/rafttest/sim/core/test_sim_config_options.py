@@ -91,7 +91,7 @@ def test_every_node_is_configured_to_honor_leases_in_seeds_with_lease_reads() ->
 
 
 @pytest.mark.parametrize("knob", [*KNOBS_OFF, *LEASE_KNOBS_OFF])
-def test_invariants_waived_for_a_disabled_safety_option_are_all_known_to_the_simulator(knob: str) -> None:
+def test_disabling_a_safety_option_waives_only_invariants_that_the_simulator_defines(knob: str) -> None:
     assert set(invariants_off(replace(DRAWN[0], knob_off=knob))) <= LAWS.keys()
 
 

@@ -42,7 +42,7 @@ def snapshot_of_3(made: MadeHistory) -> Snapshot:
 
 
 @pytest.mark.parametrize("tail", [0, 1, 5], ids=["its log is shorter", "equally long", "longer"])
-def test_commit_quorum_check_ignores_the_old_configuration_while_a_snapshot_is_pending(tail: int) -> None:
+def test_checker_allows_a_quorum_to_lack_commits_if_a_pending_snapshot_replaces_its_configuration(tail: int) -> None:
     made = committed_by_others(tail)
     made.checker.arrives(3, Message(MSG_SNAP, 3, 1, 2, snapshot=snapshot_of_3(made)))
     made.shows(3, FOLLOWER, 2, commit=3, last=3)
@@ -54,7 +54,9 @@ def test_commit_quorum_check_ignores_the_old_configuration_while_a_snapshot_is_p
 
 
 @pytest.mark.parametrize("arrived", [None, 4], ids=["no snapshot", "another one"])
-def test_commit_quorum_check_uses_the_old_configuration_without_a_matching_snapshot(arrived: int | None) -> None:
+def test_checker_reports_a_quorum_that_lacks_commits_if_no_snapshot_replaces_its_configuration(
+    arrived: int | None,
+) -> None:
     made = committed_by_others(tail=1)
     if arrived is not None:
         other = Snapshot(b"", SnapshotMetadata(ConfState((1, 2, 3)), arrived, 2))
@@ -64,7 +66,7 @@ def test_commit_quorum_check_uses_the_old_configuration_without_a_matching_snaps
         made.checker.check_quorums_hold_commits()
 
 
-def test_pending_snapshot_on_a_follower_with_a_longer_log_is_no_commit_quorum_violation() -> None:
+def test_checker_reports_no_lost_commit_while_a_follower_installs_a_snapshot_shorter_than_its_log() -> None:
     """Node 1 of voters 1, 2 and 3 is isolated with many uncommitted entries. The others add nodes 4 and 5, and then
     remove node 3, so nodes 1 and 3 both miss committed entries. Node 1 receives a snapshot with the new membership, but
     has not installed it yet. Nodes 1 and 3 are a quorum only in the old membership. The check that every quorum holds
@@ -152,11 +154,11 @@ def quiet() -> Options:
 
 @pytest.mark.long
 @pytest.mark.parametrize("moments", [1080, 1120, 1200])
-def test_delayed_timeout_now_causes_no_false_read_liveness_violation(moments: int) -> None:
+def test_simulator_reports_no_unanswered_read_when_a_msg_timeout_now_arrives_late(moments: int) -> None:
     assert run(1, options=quiet(), observer=LateInvitation(moments)).violation is None
 
 
-def test_delayed_timeout_now_violates_read_liveness_if_the_simulator_does_not_wait_it_out(
+def test_simulator_reports_an_unanswered_read_if_it_does_not_wait_for_a_late_msg_timeout_now(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A simulation ends by stopping all faults and checking that reads are answered. A MsgTimeoutNow that is still in

@@ -364,7 +364,7 @@ def amnesiac(has_lost_promises: bool, has_suspicion: bool) -> DiskLoss:
         (True, True, "S24", ""),
     ],
 )
-def test_disk_loss_is_classified_by_whether_a_node_suspected_it_and_an_invariant_broke(
+def test_wiped_disk_counts_as_noticed_if_suspected_else_as_harmless_unless_an_invariant_broke(
     has_lost: bool, has_suspicion: bool, law: str, end: str
 ) -> None:
     assert amnesiac(has_lost, has_suspicion).check_outcome(Violation(law, "") if law else None) == end
@@ -400,7 +400,7 @@ def test_disabling_an_unknown_fault_raises_value_error() -> None:
 # -- the end of faults
 
 
-def test_ending_the_faults_restarts_a_running_node_only_if_its_disk_has_failed() -> None:
+def test_simulator_restarts_a_running_node_after_fault_injection_only_if_its_disk_has_failed() -> None:
     """`RawNode.status` swallows storage errors, so a simulated node can keep running after its disk has failed. When
     fault injection ends, the simulator must restart such a node, and leave healthy nodes running.
     """

@@ -48,13 +48,13 @@ WITHOUT: dict[str, str] = {
 
 
 @pytest.mark.parametrize("name", BORDERS)
-def test_barely_legal_history_passes_the_checker(name: str) -> None:
+def test_checker_accepts_each_history_that_only_just_satisfies_an_invariant(name: str) -> None:
     _, allowed, _ = BORDERS[name]
     allowed(MadeHistory())
 
 
 @pytest.mark.parametrize("name", BORDERS)
-def test_barely_illegal_history_violates_the_expected_invariant(name: str) -> None:
+def test_checker_rejects_each_history_that_only_just_breaks_an_invariant_and_names_that_invariant(name: str) -> None:
     law, _, beyond = BORDERS[name]
     with pytest.raises(Violation) as caught:
         beyond(MadeHistory())
@@ -98,7 +98,7 @@ def test_valid_history_of_elections_commits_and_a_read_passes_the_checker() -> N
         pytest.param((), (), (), False, id="nobody votes"),
     ],
 )
-def test_oracle_quorum_needs_a_strict_majority_of_each_voter_set(
+def test_reference_model_quorum_needs_a_strict_majority_of_each_voter_set(
     voters: tuple[int, ...], outgoing: tuple[int, ...], members: tuple[int, ...], expected: bool
 ) -> None:
     assert oracle.is_quorum(ConfState(voters, voters_outgoing=outgoing), members) is expected
@@ -115,12 +115,14 @@ def test_oracle_quorum_needs_a_strict_majority_of_each_voter_set(
         pytest.param(ConfState(()), False, id="nobody"),
     ],
 )
-def test_oracle_tells_valid_from_invalid_configurations(conf: ConfState, sound: bool) -> None:
+def test_reference_model_accepts_valid_membership_configurations_and_rejects_invalid_ones(
+    conf: ConfState, sound: bool
+) -> None:
     assert oracle.is_sound(conf) is sound
 
 
 @pytest.mark.parametrize(("id", "votes"), [(1, True), (4, True), (7, False), (9, False)])
-def test_oracle_counts_incoming_and_outgoing_voters_but_not_learners_as_voters(id: int, votes: bool) -> None:
+def test_reference_model_counts_incoming_and_outgoing_voters_but_not_learners_as_voters(id: int, votes: bool) -> None:
     conf = ConfState((1, 2, 3), learners=(7,), voters_outgoing=(3, 4))
     assert oracle.is_voter(conf, id) is votes
 
@@ -138,7 +140,7 @@ CHANGES = st.builds(
 
 @pytest.mark.slow
 @given(st.lists(CHANGES, min_size=1, max_size=6))
-def test_oracle_and_core_agree_on_the_result_of_random_conf_changes(changes: list[ConfChangeV2]) -> None:
+def test_reference_model_and_raw_node_agree_on_the_result_of_random_conf_changes(changes: list[ConfChangeV2]) -> None:
     """The simulator has its own model of membership changes, the oracle, which shares no code with `RawNode`. For each
     random conf change, both must produce the same configuration, or both must refuse it.
     """
@@ -172,16 +174,18 @@ def test_oracle_and_core_agree_on_the_result_of_random_conf_changes(changes: lis
         ),
     ],
 )
-def test_liveness_check_reports_a_cluster_with_a_single_defect(view: View, lacks: Question) -> None:
+def test_liveness_checks_detect_a_single_defect_such_as_a_leader_cut_off_in_one_direction(
+    view: View, lacks: Question
+) -> None:
     assert lacks(replace(view, highest=9)) != ""
 
 
-def test_stuck_replication_check_ignores_a_stopped_follower() -> None:
+def test_checker_does_not_report_replication_to_a_stopped_follower_as_stuck() -> None:
     view = replace(HEALTHY, nodes=HEALTHY.nodes[:2], followers=(FLOWS[0], replace(FLOWS[1], is_paused=True)))
     assert liveness.stuck_flow(view) == ""
 
 
 @pytest.mark.parametrize("gone", ["before", "after"])
-def test_idle_check_ignores_a_group_without_a_leader(gone: str) -> None:
+def test_checker_allows_log_growth_and_snapshots_in_an_idle_cluster_that_gains_or_loses_a_leader(gone: str) -> None:
     grown = changed(HEALTHY, 2, lambda one: replace(one, last=99))
     check_idle(*((LEADERLESS, grown) if gone == "before" else (HEALTHY, replace(LEADERLESS, snapshots_sent=9))), 10)

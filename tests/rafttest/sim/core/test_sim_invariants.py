@@ -69,7 +69,7 @@ CASES: dict[str, list[Callable[[pytest.MonkeyPatch], None]]] = {
     ("law", "history"),
     [pytest.param(law, history, id=f"{law}-{history.__name__}") for law in CASES for history in CASES[law]],
 )
-def test_invalid_history_violates_the_expected_invariant(
+def test_checker_rejects_each_invalid_history_and_names_the_invariant_that_it_breaks(
     law: str, history: Callable[[pytest.MonkeyPatch], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with pytest.raises(Violation) as caught:
@@ -86,17 +86,17 @@ def test_every_invariant_has_a_test_case_that_violates_it(law: str) -> None:
     assert law in BORDERED or test_sim_liveness.CASES.get(law) or CASES.get(law)
 
 
-def test_violating_cases_name_only_listed_invariants() -> None:
+def test_every_invariant_that_a_test_case_names_is_declared_by_the_simulator() -> None:
     assert {*BORDERED, *test_sim_liveness.CASES, *CASES} <= set(LAWS)
 
 
-def test_simulator_raises_violations_only_for_listed_invariants() -> None:
+def test_every_violation_that_the_simulator_can_raise_names_a_declared_invariant() -> None:
     raised = {name: path.name for path in sources() for name in RAISES.findall(path.read_text())}
     assert {"S1", "S25", "L1", "L8"} <= set(raised)
     assert {name: where for name, where in raised.items() if name not in LAWS} == {}
 
 
-def test_every_listed_invariant_appears_in_the_simulator_source() -> None:
+def test_every_declared_invariant_is_named_in_the_simulators_checking_code() -> None:
     checks = sources()
     checks.remove(Path(invariants.__file__))  # the list itself names them all
     named = {name for path in checks for name in NAME.findall(path.read_text())}

@@ -179,7 +179,9 @@ CASES: dict[str, dict[str, Callable[[], object]]] = {
     ("law", "breaks"),
     [pytest.param(law, breaks, id=f"{law}-{name}") for law in CASES for name, breaks in CASES[law].items()],
 )
-def test_faulty_cluster_state_violates_the_expected_invariant(law: str, breaks: Callable[[], object]) -> None:
+def test_checker_rejects_each_faulty_cluster_state_and_names_the_invariant_that_it_breaks(
+    law: str, breaks: Callable[[], object]
+) -> None:
     with pytest.raises(Violation) as caught:
         breaks()
     assert caught.value.law == law
@@ -202,7 +204,7 @@ def test_healthy_cluster_passes_every_liveness_check(question: Question) -> None
     assert question(HEALTHY) == ""
 
 
-def test_liveness_wait_succeeds_if_a_leader_appears_by_the_deadline() -> None:
+def test_liveness_check_passes_if_a_leader_is_elected_just_by_its_deadline() -> None:
     assert within("L1", 2, [LEADERLESS, LEADERLESS, HEALTHY], liveness.no_leader) is HEALTHY
 
 
@@ -227,12 +229,12 @@ def test_liveness_checks_ignore_stopped_members() -> None:
     assert liveness.no_leader(view) == liveness.stuck_flow(view) == liveness.disagreement(view) == ""
 
 
-def test_idle_check_allows_the_first_entry_of_a_new_leader() -> None:
+def test_checker_allows_the_log_of_an_idle_cluster_to_grow_by_a_new_leaders_first_entry() -> None:
     after = cluster(leader=2, term=5)
     check_idle(HEALTHY, replace(after, nodes=tuple(replace(one, last=10) for one in after.nodes)), 10)
 
 
-def test_idle_check_allows_heartbeats() -> None:
+def test_checker_allows_an_idle_cluster_to_exchange_heartbeats() -> None:
     check_idle(HEALTHY, replace(HEALTHY, sent=2 * 2 * 10), 10)
 
 
@@ -255,7 +257,7 @@ def test_missing_leader_is_a_violation_even_if_removed_nodes_have_longer_logs(ru
 
 
 @pytest.mark.parametrize("running", [(1,), (1, 2), (1, 6)], ids=str)
-def test_missing_leader_is_allowed_if_the_old_quorum_is_down_and_no_voter_knows_a_removal_committed(
+def test_checker_allows_no_leader_if_no_voter_knows_a_removal_committed_and_its_old_quorum_is_down(
     running: tuple[int, ...],
 ) -> None:
     view = after_removal(*running, knowing=(3, 4, 5, 6))
@@ -293,7 +295,7 @@ def test_determinism_check_accepts_identical_traces() -> None:
     check_repeats(3, lambda seed: (f"{seed} start", "2 tick"))
 
 
-def test_unanswered_and_unread_writes_do_not_exhaust_the_linearizability_budget() -> None:
+def test_linearizability_check_takes_few_steps_despite_many_unanswered_writes_that_nobody_read() -> None:
     lost = [put(value, 0) for value in range(100, 160)]
     assert check_linearizable([*lost, put(1, 0, 1), get(1, 2, 3)], budget=10)
 

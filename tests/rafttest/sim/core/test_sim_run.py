@@ -92,7 +92,9 @@ def test_every_sample_seed_runs_at_least_1000_events(results: list[SimResult]) -
         "transfers",
     ],
 )
-def test_sample_seeds_reach_each_common_coverage_point(results: list[SimResult], reached: str) -> None:
+def test_sample_seeds_exercise_each_common_scenario_such_as_crashes_elections_and_client_retries(
+    results: list[SimResult], reached: str
+) -> None:
     assert total(results, reached) > 0
 
 
@@ -179,7 +181,7 @@ def test_parallel_jobs_print_the_same_results_as_one_job(capsys: pytest.CaptureF
 
 
 @pytest.mark.long
-def test_timed_campaign_fails_for_missed_coverage_points_only_after_enough_seeds(
+def test_timed_sim_command_exits_1_for_unexercised_scenarios_only_after_a_minimum_number_of_seeds(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sim, "CORPUS", ())
@@ -194,7 +196,9 @@ def test_timed_campaign_fails_for_missed_coverage_points_only_after_enough_seeds
 
 
 @pytest.mark.long
-def test_passing_campaign_prints_a_confidence_bound_and_all_coverage_points(capsys: pytest.CaptureFixture[str]) -> None:
+def test_passing_sim_command_prints_a_confidence_bound_on_the_failure_rate_and_all_coverage_counters(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     assert main(["sim", "--seed", "3", "--runs", "2", "--until", "20"]) == 0
     said = capsys.readouterr().out
     assert "0 of 2 seeds: with 95 % confidence fewer than 78 % of the schedules" in said
@@ -216,7 +220,7 @@ def test_combined_trace_hash_depends_on_seeds_and_faults_but_not_on_job_count(
     assert trace("--seed", "3", "--runs", "1") != trace("--seed", "4", "--runs", "1")
 
 
-def test_disabled_faults_and_limits_show_in_the_options_and_arguments_of_a_run() -> None:
+def test_disabled_faults_and_node_and_tick_limits_appear_in_a_runs_options_and_its_rerun_command() -> None:
     one = Run(3, ("crash", "clog"), spares=0, until=30)
     options = one.options()
     assert (options.spares, options.ticks) == (0, 30)
@@ -253,7 +257,7 @@ def test_shrinking_stops_at_its_run_limit() -> None:
     assert len(tried) == 7
 
 
-def test_every_coverage_point_appears_in_the_simulator_source() -> None:
+def test_name_of_every_declared_coverage_counter_appears_in_the_simulator_source() -> None:
     sources = "".join(path.read_text() for path in SIM.rglob("*.py") if path.stem != "coverage_points")
     made = {f"{kind}: {reason.name}" for kind, reasons in COUNTED_BY_REASON.items() for reason in reasons}
     disks = {f"nodes whose disk failed at a {access}" for access in (READ, SYNC, WRITE)}

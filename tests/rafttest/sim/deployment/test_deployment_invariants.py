@@ -170,14 +170,14 @@ BUGS = [
 
 @pytest.mark.long
 @pytest.mark.parametrize(("law", "plant", "first"), BUGS, ids=[plant.__name__ for _, plant, _ in BUGS])
-def test_planted_bug_violates_the_expected_invariant(law, plant, first, monkeypatch):
+def test_simulator_detects_each_planted_deployment_bug_and_names_the_broken_invariant(law, plant, first, monkeypatch):
     plant(monkeypatch)
     # Try up to 60 seeds, because changes to the code can shift which seed exposes a planted bug.
     runs = (ReplicasRun(seed, first.without, first.until) for seed in range(first.seed, first.seed + 60))
     assert any((found := simulate(one).violation) and found.law == law for one in runs)
 
 
-def test_every_invariant_has_a_planted_bug():
+def test_every_deployment_invariant_has_a_test_that_plants_a_bug_to_break_it():
     assert {law for law, _, _ in BUGS} == set(LAWS)
 
 
@@ -190,7 +190,7 @@ def test_every_invariant_has_a_planted_bug():
         pytest.param(ReplicasRun(1, VOLUMES, 80), "writes acknowledged", id="early-readiness"),
     ],
 )
-def test_regression_seed_reaches_its_coverage_point_without_a_violation(run, point):
+def test_each_regression_seed_still_triggers_the_scenario_it_was_kept_for_and_violates_no_invariant(run, point):
     # Each of these runs exposes a bug that tests/mutants plants.
     result = simulate(run)
     assert result.violation is None
@@ -198,7 +198,7 @@ def test_regression_seed_reaches_its_coverage_point_without_a_violation(run, poi
 
 
 @pytest.mark.slow
-def test_correct_replicas_stay_ready_through_rollouts_and_rollbacks():
+def test_replicas_with_uncorrupted_state_keep_serving_through_application_upgrades_and_rollbacks():
     result = simulate(DEPLOYS)
     assert result.violation is None
     assert result.counts.keys() >= {
@@ -218,7 +218,7 @@ def test_low_disk_space_fails_the_health_check_but_violates_no_invariant():
 
 
 @pytest.mark.slow
-def test_run_in_which_a_replica_refuses_its_volume_and_a_member_is_removed_violates_no_invariant():
+def test_no_invariant_breaks_when_a_cluster_rejects_a_replicas_data_volume_and_removes_a_member():
     result = simulate(ReplicasRun(277, without=("crash", "name-missing", "pause", "stop"), until=69))
     assert result.violation is None
     assert result.counts["volumes refused"] > 0
@@ -226,7 +226,7 @@ def test_run_in_which_a_replica_refuses_its_volume_and_a_member_is_removed_viola
 
 
 @pytest.mark.checkout
-def test_invariant_exemptions_match_the_limits_documented_in_the_manual():
+def test_situations_exempt_from_invariants_match_those_that_the_deployment_docs_call_undetectable():
     manual = (Path(__file__).parents[4] / "docs" / "deploying.md").read_text()
     needs_two_deployments = "Whether a joiner is meant for this cluster."
     items = set(re.findall(r"^- \*\*(Whether .+?)\*\*", manual, re.MULTILINE))
@@ -249,7 +249,7 @@ def test_sim_host_refuses_to_disable_an_unknown_fault(capsys):
 
 @pytest.mark.long
 @pytest.mark.parametrize("always", [False, True])
-def test_backup_failing_with_enospc_is_a_violation_unless_the_volume_is_full(always, monkeypatch):
+def test_simulator_reports_a_backup_that_fails_with_enospc_unless_its_disk_is_really_full(always, monkeypatch):
     backup, refusals = Group.backup, []
 
     async def watched(self):
@@ -269,5 +269,5 @@ def test_backup_failing_with_enospc_is_a_violation_unless_the_volume_is_full(alw
 
 
 @pytest.mark.long
-def test_no_join_request_is_delayed_in_a_cluster_that_has_shrunk_to_one_replica():
+def test_simulator_skips_delaying_a_join_request_and_passes_if_a_cluster_has_shrunk_to_one_replica():
     assert simulate(ReplicasRun(113)).violation is None

@@ -64,7 +64,7 @@ async def first_write_after_a_restart(*, mounts_copy, judge_knows):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
-def test_first_node_serving_as_sole_voter_from_an_old_copy_of_its_volume_is_no_violation(seed):
+def test_checker_allows_a_bootstrap_node_to_serve_as_sole_voter_from_a_known_stale_copy_of_its_disk(seed):
     checker, voters = run(first_write_after_a_restart(mounts_copy=True, judge_knows=True), seed=seed)
     assert len(voters) == 1
     assert checker.counts[Exemption.OLD_COPY.point] == 1
@@ -72,13 +72,13 @@ def test_first_node_serving_as_sole_voter_from_an_old_copy_of_its_volume_is_no_v
 
 
 @pytest.mark.slow
-def test_first_node_serving_alone_is_a_violation_if_the_checker_is_not_told_its_volume_is_stale():
+def test_checker_reports_a_bootstrap_node_serving_as_sole_voter_if_not_told_that_its_disk_is_stale():
     checker, _ = run(first_write_after_a_restart(mounts_copy=True, judge_knows=False))
     assert checker.violation.law == "T3"
 
 
 @pytest.mark.slow
-def test_first_node_restarted_on_its_current_volume_serves_writes_only_with_a_majority():
+def test_bootstrap_node_restarted_on_its_up_to_date_disk_serves_writes_only_with_a_majority():
     checker, voters = run(first_write_after_a_restart(mounts_copy=False, judge_knows=True))
     assert len(voters) == 2
     assert checker.counts[Exemption.OLD_COPY.point] == 0

@@ -115,7 +115,7 @@ def test_restarted_candidate_stays_follower_when_a_vote_from_before_its_crash_ar
 @pytest.mark.parametrize(
     ("hold", "forgives", "law"), [(True, [], ""), (False, [], "S3"), (False, ["S3"], "S8")], ids=["on", "off", "harm"]
 )
-def test_persist_before_vote_request_prevents_election_with_a_log_lost_in_a_crash(
+def test_persist_before_vote_request_keeps_a_node_that_lost_entries_from_winning_on_pre_crash_votes(
     hold: bool, forgives: list[str], law: str
 ) -> None:
     """A node campaigns while it is still writing a committed entry to disk. If it sends MsgVote at once, as etcd raft

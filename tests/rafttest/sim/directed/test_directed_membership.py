@@ -314,7 +314,7 @@ def test_checker_detects_a_snapshot_with_the_configuration_of_a_later_index() ->
         s.pass_time(2)
 
 
-def test_apply_conf_change_returns_the_entrys_configuration_despite_a_pending_snapshot() -> None:
+def test_apply_conf_change_returns_the_membership_as_of_its_entry_despite_a_newer_pending_snapshot() -> None:
     """A follower has committed two conf changes, but has not applied them. It receives a snapshot that includes a
     third, and only then applies the first two. An application stores the result of `apply_conf_change` in its own
     snapshots, and may restart from one. Each call must therefore return the membership as of its own entry, and not

@@ -166,7 +166,7 @@ def test_snapshot_discards_a_followers_longer_conflicting_log(written: bool, asy
     assert s.data(3) == [b"a", b"converged"]
 
 
-def test_stale_storage_response_does_not_mark_a_replaced_and_restored_entry_stable() -> None:
+def test_late_storage_response_does_not_mark_an_entry_stable_that_was_overwritten_and_received_again() -> None:
     """A follower writes entry "a" asynchronously, and its storage's confirmation is delayed. A new leader overwrites
     "a" on the follower's disk with another entry. The first leader is re-elected, commits "a" and sends it again. The
     old confirmation arrives before "a" is written a second time. The disk still holds the other entry, so the follower

@@ -124,7 +124,7 @@ def test_schedule_gives_the_same_trace_hash_in_another_process() -> None:
     assert told.stdout.strip() == steps().trace_hash()
 
 
-def test_impossible_step_raises_schedule_error() -> None:
+def test_impossible_scripted_step_such_as_ticking_a_crashed_node_raises_schedule_error() -> None:
     s = DirectedSchedule(3)
     for nothing in (
         lambda: s.deliver(MSG_VOTE),
@@ -158,7 +158,7 @@ def test_crash_keeps_the_requested_number_of_unsynced_records(keep: int, entries
     assert s.status(1).last_index == before + entries
 
 
-def test_held_messages_wait_and_messages_on_a_cut_link_are_lost() -> None:
+def test_scripted_hold_delays_messages_while_a_scripted_link_cut_drops_them() -> None:
     s = DirectedSchedule(3)
     s.elect(1)
     s.hold(MSG_APP, to=2)
@@ -188,7 +188,7 @@ def test_violation_carries_the_last_steps_in_an_exception_note() -> None:
     assert "deliver MsgAppResp 2->1" in broken.value.__notes__[0]
 
 
-def test_violations_of_a_forgiven_invariant_are_listed_instead_of_raised() -> None:
+def test_schedule_records_instead_of_raising_violations_of_invariants_in_its_forgives_argument() -> None:
     s = DirectedSchedule(3, forgives=["S21"])
     s.elect(1)
     propose_unseen(s)

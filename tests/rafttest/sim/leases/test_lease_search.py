@@ -116,7 +116,7 @@ def test_search_finds_no_lease_violation_from_any_start_state(variant: str, name
 
 
 @pytest.mark.parametrize("name", STARTS)
-def test_every_start_state_has_a_leader_and_no_lease_violation(name: str) -> None:
+def test_every_initial_state_of_the_model_checker_has_a_leader_and_no_lease_violation(name: str) -> None:
     state = start(name, SETTING, NONE)
     assert any(part.core.role is Role.StateLeader for part in state.parts)
     assert broken(state) == ""
@@ -167,7 +167,7 @@ def is_assumed(order: tuple[int, ...], n: int) -> bool:
 
 
 @pytest.mark.parametrize("election_tick", [3, 4])
-def test_clock_model_allows_exactly_the_tick_orders_within_the_clock_drift_that_leases_assume(
+def test_model_checker_allows_exactly_the_tick_orders_within_the_clock_drift_that_leases_assume(
     election_tick: int,
 ) -> None:
     length = 8
@@ -179,7 +179,7 @@ def test_clock_model_allows_exactly_the_tick_orders_within_the_clock_drift_that_
 # What makes two states the same
 
 
-def test_states_that_differ_only_by_swapped_followers_have_the_same_search_key() -> None:
+def test_model_checker_treats_states_that_differ_only_by_swapped_followers_as_equal() -> None:
     state = start("elected", SETTING, BUDGETS["two campaigns"])
     budget = BUDGETS["two campaigns"]
     state = state._replace(wire=(), clock=clock.begin(3))
@@ -193,7 +193,7 @@ def test_states_that_differ_only_by_swapped_followers_have_the_same_search_key()
     assert key(SETTING, one) != key(SETTING, two)
 
 
-def test_search_key_of_a_steady_group_does_not_depend_on_elapsed_ticks() -> None:
+def test_model_checker_treats_states_of_an_idle_group_that_differ_only_in_elapsed_ticks_as_equal() -> None:
     early = start("elected", SETTING, NONE)
     late = early
     for _ in range(99):
@@ -210,7 +210,7 @@ def test_search_key_of_a_steady_group_does_not_depend_on_elapsed_ticks() -> None
     assert key(SETTING, late._replace(clock=early.clock)) == key(SETTING, early)
 
 
-def test_followers_with_different_options_are_not_treated_as_symmetric() -> None:
+def test_model_checker_does_not_treat_followers_with_different_options_as_interchangeable() -> None:
     setting = setting_of("node by node", 3, 6)
     state = start("elected", setting, NONE)._replace(wire=())
     two, three = (act(setting, state, node, Move("tick", node, NONE)) for node in (2, 3))

@@ -63,7 +63,9 @@ BUGS = [
 @pytest.mark.long
 @pytest.mark.parametrize(("law", "plant", "suits"), BUGS, ids=[f"{law}-{plant.__name__}" for law, plant, _ in BUGS])
 @pytest.mark.extended
-def test_planted_bug_violates_the_expected_invariant(law, plant, suits, monkeypatch):
+def test_simulator_detects_each_planted_bug_in_handling_failed_commands_and_names_the_invariant(
+    law, plant, suits, monkeypatch
+):
     plant(monkeypatch)
     report = Checker.report  # another law may see the bug sooner
     monkeypatch.setattr(Checker, "report", lambda self, broken, detail: broken == law and report(self, broken, detail))
@@ -72,6 +74,6 @@ def test_planted_bug_violates_the_expected_invariant(law, plant, suits, monkeypa
 
 
 @pytest.mark.slow
-def test_run_that_skips_failing_commands_violates_no_invariant():
+def test_simulated_cluster_that_skips_failing_state_machine_commands_violates_no_invariant():
     result = simulate_failing(PartsRun(2, ("level",)))
     assert (result.violation, "commands skipped" in result.counts) == (None, True)

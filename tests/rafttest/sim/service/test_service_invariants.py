@@ -397,7 +397,9 @@ REPORT_BUGS = [
 @pytest.mark.long
 @pytest.mark.extended
 @pytest.mark.parametrize(("law", "plant"), REPORT_BUGS)
-def test_planted_bug_violates_the_expected_invariant_with_slow_transactions(law, plant, monkeypatch):
+def test_simulation_of_slow_transactions_detects_each_planted_bug_and_names_the_broken_invariant(
+    law, plant, monkeypatch
+):
     plant(monkeypatch)
     violations = (simulate_reports(PartsRun(seed)).violation for seed in range(1, 30))
     assert any(found is not None and found.law == law for found in violations)
@@ -442,7 +444,7 @@ RIVAL_BUGS = [
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("law", "plant"), RIVAL_BUGS)
-def test_planted_bug_violates_the_expected_invariant_with_a_competing_writer(law, plant, monkeypatch):
+def test_simulation_of_racing_writers_detects_each_planted_bug_and_names_the_broken_invariant(law, plant, monkeypatch):
     plant(monkeypatch)
     runs = islice((one for one in map(PartsRun, count(1)) if has(one.options(), "thresholds")), 30)
     assert any(found is not None and found.law == law for found in (simulate_rivals(one).violation for one in runs))
@@ -473,7 +475,9 @@ POINTS_OF_PAGES_AND_WATCHES = {
         (simulate_rivals, POINTS_OF_PAGES_AND_WATCHES),
     ],
 )
-def test_seeds_with_lowered_size_thresholds_reach_their_coverage_points_without_violations(simulate_one, points):
+def test_runs_with_small_size_limits_hit_snapshot_lease_paging_and_watch_edge_cases_without_violations(
+    simulate_one, points
+):
     runs = (one for one in map(PartsRun, count(1)) if has(one.options(), "thresholds", "away", "reload"))
     missing = set(points)
     for result in map(simulate_one, islice(runs, 20)):
@@ -484,14 +488,14 @@ def test_seeds_with_lowered_size_thresholds_reach_their_coverage_points_without_
     assert not missing
 
 
-def test_every_invariant_has_a_planted_bug():
+def test_every_service_invariant_has_a_test_that_plants_a_bug_to_break_it():
     assert {law for law, *_ in (*BUGS, *REPORT_BUGS, *RIVAL_BUGS, *test_failure_invariants.BUGS)} == LAWS.keys()
 
 
 @pytest.mark.long
 @pytest.mark.parametrize(("law", "plant", "suits"), BUGS, ids=[f"{law}-{plant.__name__}" for law, plant, _ in BUGS])
 @pytest.mark.extended
-def test_planted_bug_violates_the_expected_invariant(law, plant, suits, monkeypatch):
+def test_simulator_detects_each_planted_service_bug_and_names_the_broken_invariant(law, plant, suits, monkeypatch):
     plant(monkeypatch)
     report = Checker.report  # another law may see the bug sooner
     monkeypatch.setattr(Checker, "report", lambda self, broken, detail: broken == law and report(self, broken, detail))
@@ -501,7 +505,7 @@ def test_planted_bug_violates_the_expected_invariant(law, plant, suits, monkeypa
 
 @pytest.mark.long
 @pytest.mark.extended
-def test_seed_passes_and_gives_the_same_trace_hash_from_the_command_line():
+def test_service_simulation_passes_with_the_same_trace_hash_from_python_and_from_the_command_line():
     result = simulate(PartsRun(3, until=30))
     assert result.violation is None
     assert result.counts.keys() >= {"locks held", "turns", "keys expired"}
@@ -529,7 +533,7 @@ def test_a_key_expires_in_time_after_all_members_have_restarted_on_a_slow_networ
     assert simulate_parts(PartsRun(940035, ("away", "reload", "thresholds"))).violation is None
 
 
-def test_waiting_for_a_quorum_does_not_lengthen_the_timeout_of_a_lease_clock_query():
+def test_quorum_outage_does_not_lengthen_a_starting_nodes_wait_for_peers_to_update_key_expiry_time():
     """Keys expire by a clock that nodes advance through the Raft log. A starting node commits a request that its peers
     advance this clock, and expires no key while it waits for them. Its timeout grows with the time that the request
     took to commit. Here an outage delays that commit by 3 s, and no peer responds. The node must time a second, normal
