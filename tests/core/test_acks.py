@@ -104,10 +104,6 @@ def test_an_ack_frees_inflights_up_to_its_index() -> None:
 
 
 def test_an_ack_of_the_last_index_in_probe_advances_match_and_next() -> None:
-    """A new leader probes a follower with an append that follows index 5, and the follower acknowledges index 6. A
-    follower may hold more than the leader assumes, for instance entries from an earlier leader. The leader must accept
-    the ack and continue from index 7.
-    """
     node = leader((1,) * 5)
     node.step(acked(6, 2))
     assert (node.progress(2).match, node.progress(2).next) == (6, 7)

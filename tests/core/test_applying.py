@@ -368,10 +368,6 @@ def test_a_write_finished_after_a_term_change_marks_no_entries_stable() -> None:
 
 
 def test_a_single_voter_elected_with_pre_vote_ends_with_a_fully_stable_log() -> None:
-    """A group's only voter campaigns with pre-vote. It wins the pre-vote and raises its term before it learns that its
-    log write has finished. A write from an earlier term marks no entries as durable. Even so, the node must end up as
-    leader with its whole log marked as durable.
-    """
     node = host((1,), voters=(1,))
     node.raw.campaign()
     node.settle()

@@ -112,7 +112,7 @@ def test_every_error_class_is_exported_and_has_a_test_example() -> None:
 def test_errors_can_be_caught_by_category_as_step_error_storage_error_or_value_error(
     error: type[RaftError], bases: tuple[type[Exception], ...]
 ) -> None:
-    assert issubclass(error, (RaftError, *bases))
+    assert issubclass(error, RaftError)
     for base in bases:
         assert issubclass(error, base)
 

@@ -258,7 +258,8 @@ def test_follower_campaigns_and_answers_vote_requests_for_a_transfer_despite_the
     assert node.role is Role.StateCandidate
     node = _follower()
     node.step(heartbeat(1))
-    assert len(of_type(node.step(vote_for(2, (9, 99), b"CampaignTransfer", from_=3)), MSG_VOTE_RESP)) == 1
+    (response,) = of_type(node.step(vote_for(2, (9, 99), b"CampaignTransfer", from_=3)), MSG_VOTE_RESP)
+    assert not response.reject
 
 
 def test_follower_withholding_votes_still_rejects_a_stale_pre_vote_with_its_current_term() -> None:

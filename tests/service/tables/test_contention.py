@@ -271,6 +271,9 @@ def test_two_writers_that_waited_together_for_a_contended_keys_lock_can_finish_i
             await writer.enter_async_context(locks.pass_as_writer(name))
         for number in order:
             await writers[number].aclose()
+        assert not locks._batches
+        async with nodes[1].lock("tx:accounts/a", timeout=1):  # Neither writer has kept the lock.
+            pass
 
     on_node(test)
 
