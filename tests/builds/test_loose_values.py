@@ -125,5 +125,5 @@ def test_each_public_parameter_is_tested_with_wrongly_typed_values_or_listed_as_
     excused = {name for names in NOT_TRIED.values() for name in names.split()}
     assert sorted(name for name in lacking if not {name, name.partition(".")[0] + ".*"} & excused) == []
     if not find_spec("rocksdict"):
-        excused.remove("RocksStateMachine.*")
+        excused -= {"RocksStateMachine.*", "Pairs.*"}
     assert excused <= lacking | {name.partition(".")[0] + ".*" for name in lacking}
