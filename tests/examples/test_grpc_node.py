@@ -1,5 +1,6 @@
-"""`examples/grpc_node.py`, as real processes."""
+"""`examples/grpc_node.py`, mostly as real processes."""
 
+import asyncio
 import json
 import os
 import re
@@ -11,11 +12,15 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from itertools import count
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 from code_blocks import ROOT, code_of
+from virtual_time import run
 from waiting import blocking_until
 
+from pyraft import Peer
+from pyraft.io import SqliteStorage
 from pyraft.processes import Child, Supervisor, free_ports
 from raftpb import Entry, Message, MessageType, encode_message
 
@@ -214,3 +219,24 @@ def test_three_node_script_of_the_transport_guide_reads_back_the_value_it_wrote(
     script = re.sub(r":710(\d)", lambda match: f":{ports[int(match[1]) - 1]}", script)
     environment = os.environ | {"PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"}
     assert subprocess.check_output(["bash", "-c", script], cwd=tmp_path, env=environment, timeout=120) == b"green\n"
+
+
+def test_a_second_pending_add_is_aborted_and_an_unanswered_write_exceeds_its_deadline():
+    from examples.grpc_node import Node
+
+    async def scenario(storage):
+        node, context = Node(1, "127.0.0.1:7101", storage), AsyncMock()
+        node.raft.bootstrap([Peer(1)])
+        node.loop.run()
+        node.raft.campaign()
+        node.loop.run()
+        adds = asyncio.gather(*(node.call(b'["add", 1, "127.0.0.1:7101"]', context) for _ in range(2)))
+        await asyncio.sleep(0)
+        node.loop.run()
+        await adds
+        await node.call(b'["put", "a", "b"]', context)  # Nobody runs the loop now.
+        assert [call.args[0] for call in context.abort.await_args_list] == [Status.ABORTED, Status.DEADLINE_EXCEEDED]
+        assert not node.requests
+
+    with SqliteStorage(":memory:") as storage:
+        run(scenario(storage))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import sys
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Final
@@ -22,10 +23,11 @@ def read_input() -> bytes:
     data = bytearray()
     while len(data) < _REFUSED_BYTES:
         block = sys.stdin.buffer.read(_BLOCK_BYTES)  # A read reserves all the memory that it asks for.
-        if block is None:
-            raise RefusedError("the standard input is non-blocking, and has no data yet")
+        if block is None:  # A non-blocking pipe has no data yet.
+            time.sleep(0.01)
+            continue
         data += block
-        if len(block) < _BLOCK_BYTES:
+        if not block or (len(block) < _BLOCK_BYTES and sys.stdin.isatty()):  # A terminal reports its end only once.
             return bytes(data)
     raise RefusedError("the standard input is too large: a node takes at most 1 MiB")
 

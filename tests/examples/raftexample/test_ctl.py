@@ -15,7 +15,7 @@ from contextlib import closing, suppress
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
-from threading import Thread
+from threading import Thread, Timer
 
 import pytest
 from waiting import blocking_until
@@ -472,3 +472,21 @@ def test_local_command_exits_1_when_another_cluster_uses_its_port(endpoints, tmp
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=60, check=False)
     assert done.returncode == 1
     assert "nodes serve" not in done.stdout
+
+
+@pytest.mark.posix
+def test_put_stores_all_of_a_non_blocking_input_that_arrives_in_parts(ctl, monkeypatch):
+    reading, writing = os.pipe()
+    os.set_blocking(reading, False)
+    os.write(writing, b"first ")
+
+    def write_the_rest():
+        os.write(writing, b"second")
+        os.close(writing)
+
+    with open(reading) as pipe:
+        monkeypatch.setattr(sys, "stdin", pipe)
+        (writer := Timer(0.1, write_the_rest)).start()
+        code, _ = ctl("put", "parts", "-")
+        writer.join()
+    assert (code, ctl("get", "parts")) == (0, (0, "first second\n"))
