@@ -48,8 +48,12 @@ def node(storage):
     return node
 
 
-def test_documented_snapshot_code_saves_the_application_state_to_storage(node, storage):
+def test_documented_snapshot_code_saves_the_application_state_only_when_a_snapshot_is_due(node, storage):
     run_block("docs/snapshots.md", "After advance", json=json, node=node, storage=storage, state={"a": 1})
+    assert json.loads(storage.snapshot().data) == {"a": 1}
+    node.propose(b"one entry is too few for another snapshot")
+    settle(node, storage)
+    run_block("docs/snapshots.md", "After advance", json=json, node=node, storage=storage, state={"a": 2})
     assert json.loads(storage.snapshot().data) == {"a": 1}
 
 

@@ -130,12 +130,17 @@ def test_importing_record_and_replay_does_not_load_the_native_system_call_module
 # -- the console
 
 
-def test_replay_exits_1_without_raising_if_its_stdout_pipe_is_closed(here, monkeypatch, windows):
+def test_replay_exits_1_and_prints_no_error_if_its_stdout_pipe_is_closed(here, monkeypatch, windows, capsys):
     (here / "trace.txt").write_text(GOOD)
     with (here / "output").open("w") as file, monkeypatch.context() as patch:
         flush = Mock(side_effect=OSError(errno.EINVAL, "Invalid argument"))
         patch.setattr(sys, "stdout", Mock(wraps=file, flush=flush))
         assert main(["replay", "trace.txt"]) == 1
+        # Python flushes stdout again at exit, and would print an error if that still went to the pipe.
+        written = (here / "output").read_bytes()
+        print("left in the buffer", file=file, flush=True)
+        assert (here / "output").read_bytes() == written
+    assert capsys.readouterr().err == ""
 
 
 def test_the_progress_bar_is_erased_with_spaces(windows):

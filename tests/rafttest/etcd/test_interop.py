@@ -189,13 +189,15 @@ def test_mixed_command_is_skipped_with_a_message_without_go(
     assert capsys.readouterr().out.startswith("skipped: a mixed group needs Go")
 
 
-def test_building_the_etcd_test_program_without_its_go_sources_fails_and_says_it_needs_a_checkout(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+def test_mixed_command_is_skipped_and_says_it_needs_a_checkout_if_the_go_sources_are_missing(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setattr(shutil, "which", lambda _: "go")
     monkeypatch.setattr(go_process, "SOURCES", tmp_path)
     with pytest.raises(NoReferenceError, match="only a source checkout has"):
         build(str(tmp_path), "v3.7.0")
+    assert main(["mixed"]) == 0
+    assert capsys.readouterr().out.startswith("skipped: a mixed group needs its Go program")
 
 
 # Groups that owe something at the end, of this library alone

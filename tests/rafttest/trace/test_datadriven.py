@@ -2,6 +2,7 @@
 
 import os
 import pickle
+import tracemalloc
 from pathlib import Path
 
 import pytest
@@ -252,12 +253,22 @@ def test_read_trace_rejects_invalid_utf_8_and_names_the_line(tmp_path: Path) -> 
 
 
 @pytest.mark.slow
-def test_read_trace_rejects_a_file_larger_than_64_mib(tmp_path: Path) -> None:
+def test_read_trace_rejects_a_file_larger_than_64_mib_without_reading_all_of_it(tmp_path: Path) -> None:
     path = tmp_path / "huge.txt"
     with path.open("wb") as file:
         file.truncate(file_format.MAX_FILE_SIZE + 1)
     with pytest.raises(MalformedTraceError, match="larger than 64 MiB"):
         read_trace(path)
+    size = 4 * file_format.MAX_FILE_SIZE
+    os.truncate(path, size)
+    tracemalloc.start()
+    try:
+        with pytest.raises(MalformedTraceError, match="larger than 64 MiB"):
+            read_trace(path)
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak < size
 
 
 # -- comparison

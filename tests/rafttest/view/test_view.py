@@ -388,11 +388,11 @@ def row(data: dict[str, list[object]], table: str, number: int) -> dict[str, obj
 
 
 @pytest.mark.long
-def test_html_page_embeds_the_events_and_node_states_of_its_timeline(simulated: Timeline) -> None:
+def test_html_page_embeds_every_event_and_node_state_of_its_timeline(simulated: Timeline) -> None:
     data = data_of(page(simulated))
     assert len(data["events"]) == len(simulated.events)
-    for at in range(0, len(simulated.events), 53):
-        event, told = simulated.events[at], row(data, "events", at)
+    for at, event in enumerate(simulated.events):
+        told = row(data, "events", at)
         assert data["strings"][int(str(told["kind"]))] == event.kind
         assert (told["moment"], told["node"]) == (event.moment, event.node)
         if event.state is not None:
@@ -402,8 +402,9 @@ def test_html_page_embeds_the_events_and_node_states_of_its_timeline(simulated: 
                 event.state.commit,
                 event.state.first,
             ]
-            log = [(entry.term, entry.index) for entry in event.state.log]
-            assert decoded_log(data, int(str(state["log"]))) == log
+            if at % 53 == 0:  # decoding a log is slow
+                log = [(entry.term, entry.index) for entry in event.state.log]
+                assert decoded_log(data, int(str(state["log"]))) == log
 
 
 def test_page_encodes_overwritten_and_compacted_logs_without_loss() -> None:

@@ -155,12 +155,14 @@ def test_encoding_a_snapshot_raises_if_the_state_does_not_fit_its_type_annotatio
         encode()
 
 
-def test_built_in_exceptions_reach_the_caller_with_their_type_and_message():
+def test_built_in_exceptions_reach_the_caller_with_their_type_message_and_attributes():
     machine = machine_of(Anything)
-    with pytest.raises(FileNotFoundError, match=r"^\[Errno 2\] gone: 'a.txt'$"):
+    with pytest.raises(FileNotFoundError, match=r"^\[Errno 2\] gone: 'a.txt'$") as missing:
         call(machine, Anything.fail, False)
-    with pytest.raises(UnicodeDecodeError, match="can't decode byte 0xff"):
+    assert (missing.value.errno, missing.value.strerror, missing.value.filename) == (2, "gone", "a.txt")
+    with pytest.raises(UnicodeDecodeError, match="can't decode byte 0xff") as undecodable:
         call(machine, Anything.fail, True)
+    assert undecodable.value.args == ("utf-8", b"\xff", 0, 1, "invalid start byte")
 
 
 def test_a_new_field_changes_the_state_digest_only_once_it_differs_from_its_default():

@@ -107,7 +107,7 @@ def test_key_lock_and_job_calls_with_invalid_arguments_raise_without_adding_a_lo
     on_cluster(test)
 
 
-def test_a_full_key_store_refuses_a_new_key_but_allows_an_overwrite_of_equal_size(monkeypatch):
+def test_a_full_key_store_refuses_only_writes_that_make_it_grow(monkeypatch):
     monkeypatch.setattr(state, "MAX_BYTES", 1000)
 
     async def test(nodes):
@@ -115,7 +115,14 @@ def test_a_full_key_store_refuses_a_new_key_but_allows_an_overwrite_of_equal_siz
         with pytest.raises(KeysFullError):
             await nodes[1].kv.set("b", "x" * 600)
         await nodes[1].kv.set("a", "y" * 600)
-        assert list(await nodes[1].kv.items()) == ["a"]
+        with pytest.raises(KeysFullError):
+            await nodes[1].kv.set("a", "z" * 1200)
+        assert dict(await nodes[1].kv.items()) == {"a": "y" * 600}
+        monkeypatch.setattr(state, "MAX_BYTES", 100)  # the store stays above this limit until the key is deleted
+        await nodes[1].kv.set("a", "z" * 600)
+        await nodes[1].kv.set("a", "z" * 300)
+        await nodes[1].kv.delete("a")
+        assert not await nodes[1].kv.items()
 
     on_cluster(test)
 

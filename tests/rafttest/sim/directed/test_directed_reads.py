@@ -251,11 +251,11 @@ def test_heartbeat_responses_from_before_a_leader_change_confirm_no_read(back: b
     s.converge()
 
 
-def test_read_in_a_joint_configuration_is_not_answered_without_a_majority_of_outgoing_voters() -> None:
+def test_read_in_a_joint_configuration_needs_majorities_of_both_outgoing_and_incoming_voters() -> None:
     """Leader 1 enters a joint configuration to replace voters 2 and 3 with 4 and 5. Nodes 2 and 3 are cut off before
     they learn that the change is committed. As a majority of the old voters, they elect node 2 and commit a new entry.
     Node 1 then gets a read, which only nodes 4 and 5 confirm. It must not answer, because the read would miss the new
-    entry.
+    entry. After the cluster has healed, a read that only the old voters confirm must wait for nodes 4 and 5 too.
     """
     s = DirectedSchedule(3, spares=2)
     s.elect(1)
@@ -279,6 +279,15 @@ def test_read_in_a_joint_configuration_is_not_answered_without_a_majority_of_out
     s.pass_time(1, 1)
     assert s.answer(1, b"r") is None
     s.converge()
+    (leader,) = s.leaders()
+    s.isolate(4)
+    s.isolate(5)
+    s.read(leader, b"later")
+    s.pass_time(1, leader)
+    assert s.answer(leader, b"later") is None
+    s.heal()
+    s.pass_time(1, leader)
+    assert s.answer(leader, b"later") == s.status(leader).commit
 
 
 # Copies
