@@ -33,12 +33,14 @@ def test_add_and_get_commands_print_the_counter_value(servers: Servers) -> None:
 
 
 @pytest.mark.slow
-def test_leader_serves_reads_and_followers_reply_with_its_address(servers: Servers) -> None:
+def test_only_the_leader_serves_reads_and_writes_and_followers_reply_with_its_address(servers: Servers) -> None:
     async def scenario() -> None:
         leader = await servers.leader()
-        answers = {id: await servers.ask(id, "read") for id in servers.clients}
-        assert answers.pop(leader).startswith("ok ")
-        assert set(answers.values()) == {f"leader {servers.clients[leader]}"}
+        session = (await servers.ask(leader, "register")).removeprefix("ok ")
+        for line in ("read", f"write {session} 1 1"):
+            answers = {id: await servers.ask(id, line) for id in servers.clients}
+            assert answers.pop(leader).startswith("ok ")
+            assert set(answers.values()) == {f"leader {servers.clients[leader]}"}
 
     asyncio.run(scenario())
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import os
+import socket
 import sys
 from collections.abc import Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
@@ -300,13 +301,16 @@ def test_cancelled_host_open_releases_the_data_directory(tmp_path: Path) -> None
     run(scenario())
 
 
-def test_host_open_that_fails_to_bind_releases_the_data_directory(tmp_path: Path) -> None:
+def test_host_open_that_fails_to_bind_leaves_no_task_or_open_file_and_releases_the_data_directory(
+    tmp_path: Path,
+) -> None:
     async def scenario() -> None:
-        async with cluster(tmp_path / "a", size=1) as nodes:
+        with socket.create_server(("127.0.0.1", 0)) as taken:
+            founders = {1: f"127.0.0.1:{taken.getsockname()[1]}"}
+            tasks, files = asyncio.all_tasks(), len(os.listdir("/dev/fd"))
             with pytest.raises(OSError, match="already in use"):
-                await Host.open(
-                    HostOptions(cluster="b", node=1, data_dir=tmp_path / "b", founders={1: nodes.addresses[1]})
-                )
+                await Host.open(HostOptions(cluster="b", node=1, data_dir=tmp_path / "b", founders=founders))
+            await until(lambda: asyncio.all_tasks() <= tasks and len(os.listdir("/dev/fd")) <= files)
         host = await Host.open(
             HostOptions(cluster="b", node=1, data_dir=tmp_path / "b", founders={1: "127.0.0.1:1"}, listen="127.0.0.1:0")
         )

@@ -71,15 +71,19 @@ def test_leader_started_is_called_only_after_a_new_leader_has_applied_all_earlie
     simulate(scenario())
 
 
-def test_removed_node_gets_members_changed_for_its_own_removal() -> None:
+def test_removal_is_reported_to_the_listeners_of_the_removed_node_and_of_the_remaining_members() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
         gone, leader = await cluster.follower(), await cluster.leader()
-        heard(gone.events)
+        for node in cluster.nodes.values():
+            heard(node.events)
         await leader.group.change(remove=[gone.id])
         await cluster.until(lambda: gone.group.is_removed)
         rest = sorted({1, 2, 3} - {gone.id})
-        assert heard(gone.events) == [("members", [1, 2, 3]), ("members", rest)]  # the goal is set, and reached
+        for id in rest:
+            await cluster.nodes[id].group.read()
+        for node in cluster.nodes.values():
+            assert heard(node.events) == [("members", [1, 2, 3]), ("members", rest)]  # the goal is set, and reached
         await cluster.end()
 
     simulate(scenario())

@@ -221,7 +221,7 @@ def test_later_restore_starts_at_a_higher_revision_at_any_clock_value(monkeypatc
 
 
 @pytest.mark.slow
-def test_export_still_includes_a_key_that_is_deleted_while_the_export_streams(tmp_path, ctl, file):
+def test_export_holds_one_revision_although_keys_are_deleted_changed_or_added_while_it_streams(tmp_path, ctl, file):
     values = {b"%02d" % number: b"x" * 500_000 for number in range(30)}
     backup_file.write(file, 1, values)
     with StoreCluster(tmp_path, 1) as cluster:
@@ -230,6 +230,8 @@ def test_export_still_includes_a_key_that_is_deleted_while_the_export_streams(tm
         with opener.open(f"{cluster.url(1)}/-/export", timeout=30) as stream:
             assert json.loads(stream.readline()) == {"revision": cluster.nodes[1].store.revision, "keys": 30}
             assert ask(cluster, "DELETE", "/29") == 204
+            assert ask(cluster, "PUT", "/28") == 204
+            assert ask(cluster, "PUT", "/30") == 204
             sent = {line["key"].encode(): line["value"].encode() for line in map(json.loads, stream)}
     assert sent.keys() == values.keys()
     assert set(sent.values()) == {values[b"29"]}

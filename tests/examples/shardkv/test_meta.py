@@ -71,12 +71,14 @@ def test_groups_that_join_during_slot_moves_end_up_with_equal_numbers_of_slots()
     assert not meta.map.moves, "what an operator places stays there"
 
 
-def test_slot_move_to_a_leaving_group_is_cancelled() -> None:
+def test_slot_move_to_a_leaving_group_is_cancelled_and_a_new_one_is_refused() -> None:
     meta = founded("1 1 1")
     slot = meta.map.owners.index(1)
     give(meta, f"0 move {slot} 2")
     give(meta, "0 leave 2")
     assert meta.map.moves[slot].is_cancelled
+    with pytest.raises(RefusedError, match="group 2 is leaving"):
+        give(meta, f"0 move {meta.map.owners.index(3)} 2")
     end_moves(meta, is_moved=False)
     while meta.map.moves:
         end_moves(meta)

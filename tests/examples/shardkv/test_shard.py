@@ -172,7 +172,7 @@ def test_session_is_valid_only_in_the_slot_that_opened_it() -> None:
     assert give(shard, Operation(Kind.PUT, other, b"x", innocent, 1)).code is Code.DONE
 
 
-def test_least_recently_used_session_expires_at_the_session_limit() -> None:
+def test_least_recently_used_session_expires_at_the_session_limit_and_never_comes_back() -> None:
     shard = owning(SLOT)
     sessions = [int(give(shard, Operation(Kind.OPEN, KEY)).data) for _ in range(MAX_SESSIONS)]
     assert len({*sessions}) == MAX_SESSIONS
@@ -180,6 +180,8 @@ def test_least_recently_used_session_expires_at_the_session_limit() -> None:
     give(shard, Operation(Kind.OPEN, KEY))
     assert give(shard, Operation(Kind.ADD, KEY, b"1", sessions[1], 1)).code is Code.SESSION_EXPIRED
     assert give(shard, Operation(Kind.ADD, KEY, b"1", sessions[0], 2)).data == b"2"
+    assert int(give(shard, Operation(Kind.OPEN, KEY)).data) not in sessions
+    assert give(shard, Operation(Kind.ADD, KEY, b"1", sessions[1], 1)).code is Code.SESSION_EXPIRED
 
 
 def test_paged_scan_returns_matching_keys_in_slot_and_key_order() -> None:
