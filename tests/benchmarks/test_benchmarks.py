@@ -6,7 +6,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import nullcontext
+from contextlib import closing, nullcontext
 from pathlib import Path
 from zlib import crc32
 
@@ -102,8 +102,13 @@ class TestAWorkload:
         bench.run(20)
         bench.verify()
 
-    def test_benchmark_plan_lists_exactly_the_implemented_workloads(self) -> None:
+    @pytest.mark.slow
+    def test_every_workload_in_the_benchmark_plan_can_be_built(self) -> None:
         assert set(map(name_of, plan.rows())) == set(WORKLOADS) == set(SMALL_SHAPES)
+        for row in plan.rows():
+            smaller = {size: 100 for size in ("groups", "entries") if size in row.shape}
+            with closing(WORKLOADS[name_of(row)]({**row.shape, **smaller})) as bench:
+                bench.verify()
 
     @pytest.mark.parametrize(("nodes", "messages"), [(1, 0), (3, 8), (5, 16)])
     def test_cluster_workload_sends_as_many_messages_per_entry_as_etcd(self, nodes: int, messages: int) -> None:

@@ -15,6 +15,7 @@ from benchmarks.builds import ROOT
 from benchmarks.versus import __main__ as versus
 from benchmarks.versus import many_groups
 from benchmarks.versus.__main__ import main
+from benchmarks.versus.asking import ask
 from benchmarks.versus.cluster import ClusterError
 from benchmarks.versus.measuring import by_cluster, job_of, measure
 from benchmarks.versus.nodes import key_loads
@@ -232,7 +233,19 @@ def test_profile_flag_prints_disk_syncs_per_write_and_the_share_of_time_spent_in
 @pytest.mark.long
 @pytest.mark.extended
 @needs_nodes
-def test_many_groups_benchmark_completes_its_start_kill_return_and_restart_steps(monkeypatch, capsys):
+def test_every_group_applies_a_write_in_each_step_of_the_many_groups_benchmark(monkeypatch, capsys):
+    step = many_groups.Run._step
+    applied = {f"group-{number}": 0 for number in range(6)}
+
+    def checked_step(run, *arguments, **keywords):
+        result = step(run, *arguments, **keywords)
+        ports = [run._cluster.places[id].client for id in run._cluster.running()]
+        for name, before in applied.items():
+            applied[name] = max(ask(port, f"/-/status?group={name}")["groups"][0]["applied"] for port in ports)
+            assert applied[name] > before, name
+        return result
+
+    monkeypatch.setattr(many_groups.Run, "_step", checked_step)
     monkeypatch.setattr(many_groups, "_IDLE_SECONDS", 2.0)
     result = many_groups.measure(imported_build(), 6, timeout=60)
     assert list(result.steps) == ["start", "kill", "return", "restart"]

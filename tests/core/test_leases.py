@@ -12,6 +12,8 @@ from harness import (
     append,
     beat_back,
     change,
+    elect,
+    follow,
     heartbeat,
     host,
     leader,
@@ -151,6 +153,25 @@ def test_lease_reads_do_not_resume_after_end_lease_in_a_term_where_timeout_now_w
     node.step(beat_back(node.term, _beat(node)))
     assert node.role is LEADER
     assert _read(node) == []
+
+
+@pytest.mark.parametrize(("ends", "runs"), [(True, False), (False, True)])
+def test_msg_timeout_now_ends_the_lease_for_the_term(ends: bool, runs: bool) -> None:
+    node = _lessor(lease_ends_with_transfer=ends)
+    node.raw.transfer_leader(3)
+    assert of_type(node.settle(), MSG_TIMEOUT_NOW)
+    node.raw.transfer_leader(1)  # This cancels the transfer, but the target may still campaign.
+    node.step(beat_back(node.term, _beat(node)))
+    assert bool(_read(node)) is runs
+
+    node.step(heartbeat(node.term + 1))
+    while node.role is Role.StateFollower:
+        node.tick()
+    elect(node)
+    follow(node, 2, 3)
+    assert _read(node) == []
+    node.step(beat_back(node.term, _beat(node)))
+    assert _read(node) != []
 
 
 def test_transfer_to_a_target_that_first_catches_up_ends_the_lease() -> None:
@@ -346,16 +367,4 @@ def test_an_election_timeout_of_two_ticks_is_too_short_to_grant_a_lease() -> Non
     lease = LeaderLease(2, True, True, True)
     lease.add_round(1, 5)
     lease.confirm(1)
-    assert not lease.is_running(5)
-
-
-@pytest.mark.parametrize(("ends", "runs"), [(True, False), (False, True)])
-def test_msg_timeout_now_ends_the_lease_for_the_term(ends: bool, runs: bool) -> None:
-    lease = LeaderLease(10, True, True, ends)
-    lease.add_round(1, 5)
-    lease.confirm(1)
-    lease.is_transferred = True
-    assert lease.is_running(5) is runs
-    lease.end()
-    assert not lease.is_transferred
     assert not lease.is_running(5)

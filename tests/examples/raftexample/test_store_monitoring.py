@@ -6,6 +6,7 @@ import asyncio
 import json
 import re
 from collections.abc import Iterator
+from itertools import count
 from pathlib import Path
 
 import aiohttp
@@ -145,49 +146,56 @@ def test_readiness_fails_without_a_quorum_while_health_stays_ok(
 
 
 @pytest.mark.long
-def test_every_write_gets_a_response_or_a_refusal_while_the_leader_shuts_down(
+def test_every_write_is_answered_and_no_acknowledged_one_is_lost_when_the_leader_stops(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Sixteen clients keep writing while the leader shuts down, and each moves to another node when it is refused.
 
-    No client may be left without an answer, since it would not know whether its write was applied.
+    No client may be left without an answer, since it would not know whether its write was applied. The survivors must
+    hold every acknowledged write, and no refused one.
     """
     monkeypatch.setattr(clients, "_NEXT_REQUEST_SECONDS", 0.5)  # they are slow on a busy machine
     with StoreCluster(tmp_path, 3) as cluster:
         leader = cluster.leader()
         urls, node = cluster.urls(), cluster.nodes[leader]
-        answered, refused, lost = [0], [0], list[str]()
+        acknowledged, refused, lost = set[bytes](), set[bytes](), list[str]()
+        keys = (b"key-%d" % number for number in count())
         is_over = asyncio.Event()
 
-        async def load(client: Client, number: int) -> None:
+        async def load(client: Client) -> None:
             at = leader
             while not is_over.is_set():
+                key = next(keys)
                 try:
-                    await client.put(at, f"key-{number}", b"value")
-                    answered[0] += 1
+                    await client.put(at, key, b"value")
+                    acknowledged.add(key)
                 except RefusedError:
-                    refused[0] += 1
+                    refused.add(key)
                     at = at % 3 + 1
                 except UnknownOutcomeError as error:
                     if "did not answer" in str(error):
                         lost.append(str(error))
 
-        async def scenario() -> None:
+        async def scenario() -> set[bytes]:
             async with Client(urls) as client:
-                loads = [asyncio.create_task(load(client, number)) for number in range(16)]
-                while answered[0] < 100:
+                loads = [asyncio.create_task(load(client)) for _ in range(16)]
+                while len(acknowledged) < 100:
                     await asyncio.sleep(0.01)
                 await node.stop()
-                before = answered[0]
-                while answered[0] < before + 100:
+                before = len(acknowledged)
+                while len(acknowledged) < before + 100:
                     await asyncio.sleep(0.01)
                 is_over.set()
                 await asyncio.gather(*loads)
+                _, values = await client.read_all(leader % 3 + 1)
+                return set(values)
 
-        cluster.run(scenario())
+        stored = cluster.run(scenario())
         del cluster.nodes[leader]
         assert lost == []
-        assert refused[0] > 0, "some were sent away"
+        assert refused, "some were sent away"
+        assert acknowledged <= stored
+        assert not refused & stored
 
 
 @pytest.mark.long

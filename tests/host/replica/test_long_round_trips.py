@@ -1,10 +1,12 @@
 """A group whose round trips are as long as its election timeout, or longer, gets a leader and keeps it."""
 
 import asyncio
+from collections import Counter
 
 import pytest
 from virtual_hosts import play
 
+from pyraft import Role
 from pyraft.host import GroupOptions
 
 
@@ -50,11 +52,21 @@ def test_connections_with_long_round_trips_are_established_and_do_not_time_out(l
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
-def test_a_leader_is_elected_although_each_pre_vote_takes_four_election_timeouts(seed):
+def test_terms_without_a_winner_lengthen_the_election_timeout_although_each_pre_vote_takes_four_timeouts(seed):
     async def scenario(hosts):
         hosts._random.seed(seed)
         hosts.latency = 2.0
         await hosts.start_all("main")
-        await hosts.until(lambda: all(hosts.group(id).leader for id in hosts.hosts), 120)
+        candidacies = Counter()  # seconds, by node and term
+        async with asyncio.timeout(120):
+            while not all(hosts.group(id).leader for id in hosts.hosts):
+                await asyncio.sleep(0.1)
+                for id in hosts.hosts:
+                    core = hosts.group(id).status().core
+                    if core.soft_state.role is Role.StateCandidate:
+                        candidacies[id, core.term] += 0.1
+        # The first candidate gives up after its election timeout of one to two seconds, but the votes take four.
+        assert next(iter(candidacies.values())) < 2.5
+        assert max(candidacies.values()) > 3.5
 
     play(scenario, 5)

@@ -113,7 +113,10 @@ def test_a_restored_node_refuses_a_newer_durable_state_of_the_old_cluster(node: 
 
 
 @pytest.mark.slow
-def test_restored_node_starts_with_a_leftover_durable_state_that_is_no_newer_than_the_backup(node: Node) -> None:
+def test_a_restored_backup_replaces_a_leftover_durable_state_that_is_no_newer(node: Node) -> None:
     node.add("backed up", "state", 1)
-    node.restore()
-    assert node.add("restored", "state", 2) == 3
+    node.add("unrelated", "other", 100)  # the same log index, with another sum
+    for leftover in ("state", "other"):
+        node.restore()
+        assert node.add("restored", leftover, 2) == 3
+        shutil.rmtree(node.home / "restored")

@@ -8,6 +8,7 @@ from collections import Counter
 import pytest
 from virtual_hosts import Hosts, play
 
+from pyraft import Role
 from pyraft.host import GroupOptions
 
 
@@ -29,7 +30,10 @@ def test_a_leader_whose_process_has_ended_is_replaced_before_the_timeout(is_rest
 
 
 @pytest.mark.parametrize("behind", [1, 2])
-def test_up_to_date_follower_replaces_a_killed_leader_before_the_timeout_whichever_follower_lags(behind):
+def test_survivors_of_a_killed_leader_campaign_in_turn_until_the_up_to_date_one_wins(behind):
+    def is_campaigning(group):
+        return group.status().core.soft_state.role is Role.StatePreCandidate
+
     async def scenario(hosts: Hosts):
         await hosts.start_all("main")
         await hosts.lead(3)
@@ -37,8 +41,15 @@ def test_up_to_date_follower_replaces_a_killed_leader_before_the_timeout_whichev
         hosts.network.cut.add((3, behind))
         await hosts.propose(3)
         hosts.kill(3)
-        hosts.network.cut.clear()
-        await hosts.until(lambda: hosts.group(behind).leader == 3 - behind, seconds=0.9)
+        survivors = [hosts.group(1), hosts.group(2)]
+        async with asyncio.timeout(0.9):  # less than the election timeout
+            hosts.network.cut = {(1, 2), (2, 1)}  # nobody can win yet, so the turn has to pass on
+            await hosts.until(lambda: any(map(is_campaigning, survivors)))
+            await asyncio.sleep(0.15)
+            assert sum(map(is_campaigning, survivors)) == 1
+            await hosts.until(lambda: all(map(is_campaigning, survivors)))
+            hosts.network.heal()
+            await hosts.until(lambda: hosts.group(behind).leader == 3 - behind)
 
     play(scenario)
 

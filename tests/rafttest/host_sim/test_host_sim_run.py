@@ -195,11 +195,15 @@ def test_an_application_with_an_async_apply_is_refused(capsys: pytest.CaptureFix
     assert "argument --machine: _LedgerMachine.apply" in capsys.readouterr().err
 
 
-def test_faults_left_out_of_a_run_are_disabled_and_listed_in_its_reproduction_arguments() -> None:
-    one = SeededRun(3, until=30).leave_out(["crash", "cut"])
-    assert one.options().seconds == 3.0
-    assert {"crash", "cut"} & one.options().faults.keys() == set()
-    assert one.arguments() == "--seed 3 --without crash,cut --until 30"
+@pytest.mark.slow
+def test_faults_left_out_of_a_run_do_not_happen_and_are_listed_in_its_arguments() -> None:
+    effects = {"crashes", "leaders paused with a write in flight"}
+    whole = SeededRun(11, until=60)
+    assert effects <= simulate(whole).counts.keys()
+    one = whole.leave_out(["crash", "stall"])
+    assert not effects & simulate(one).counts.keys()
+    assert one.options().seconds == 6.0
+    assert one.arguments() == "--seed 11 --without crash,stall --until 60"
 
 
 def test_shrinking_keeps_only_the_faults_and_duration_that_a_failure_needs(monkeypatch: pytest.MonkeyPatch) -> None:

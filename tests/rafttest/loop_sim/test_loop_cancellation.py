@@ -7,6 +7,7 @@ import uuid
 import pytest
 from loop_programs import Tutorial
 
+from rafttest.linearizability import Put
 from rafttest.loop_sim import run
 from rafttest.loop_sim.options import FAULT_SHARES
 
@@ -48,10 +49,24 @@ def test_simulator_detects_set_result_on_a_cancelled_future_only_if_its_clients_
     assert "call was cancelled" in detail
 
 
-def test_correct_program_passes_when_clients_cancel_some_calls():
-    result = run_calmly(Careful(), seconds=15)
+def test_a_cancelled_write_that_takes_effect_is_no_violation():
+    cancelled, read = set(), set()
+
+    class Watched(Careful):
+        async def call(self, replica, call):
+            try:
+                result = await super().call(replica, call)
+            except asyncio.CancelledError:
+                if isinstance(call, Put):
+                    cancelled.add(call.value)
+                raise
+            read.add(result)
+            return result
+
+    result = run_calmly(Watched(), seconds=15)
     assert result, str(result)
     assert 0 < result.counts["calls cancelled"] < result.counts["calls answered"] / 10
+    assert cancelled & read, "no client has read the value of a cancelled write"
 
 
 def test_cancels_calls_option_does_not_change_a_simulation_whose_fault_phase_lasts_zero_seconds():

@@ -178,13 +178,15 @@ def test_simulator_reports_a_bug_unrelated_to_syncs_even_if_user_code_saved_a_re
     assert f"page: {tmp_path}" in detail
 
 
-def test_printed_rerun_commands_disable_loss_of_unsynced_writes_if_user_code_saved_os_fsync(tmp_path, capsys):
+def test_rerun_commands_and_page_leave_out_the_loss_of_unsynced_writes_if_user_code_saved_os_fsync(tmp_path, capsys):
     _holder = [os.fsync]
     flags = ["--seed", "1", "--seconds", "0", "--without", ",".join(ONLY_POWER), "--pages", str(tmp_path)]
     assert main(["sim-loop", f"{__name__}:Forgets", *flags]) == 1
     output = capsys.readouterr().out
     assert [line.count("unsynced") for line in output.splitlines() if "again: " in line] == [1, 1]
-    assert f"page: {tmp_path}" in output
+    (page,) = tmp_path.glob("*.html")
+    assert f"page: {page}" in output
+    assert "raftView" in page.read_text(encoding="utf-8")
 
 
 @pytest.mark.skipif(not hasattr(signal, "SIGALRM"), reason="needs the signals of timers")

@@ -181,15 +181,15 @@ def test_arrow_keys_step_through_events_and_update_the_node_table(
     assert table(browser, 1)["role"] == "candidate"
 
 
-def test_node_table_shows_the_states_at_the_selected_event(browser: Browser, small: tuple[Timeline, Path]) -> None:
+def test_node_table_shows_the_states_of_the_nodes_at_every_event(
+    browser: Browser, small: tuple[Timeline, Path]
+) -> None:
     timeline, path = small
     browser.open(path)
     known: dict[int, NodeState] = {}
     for at, event in enumerate(timeline.events):
         if event.state is not None:
             known[event.node] = event.state
-        if at % 19 != 0:
-            continue
         browser.run(f"raftView.goTo({at})")
         for node, state in known.items():
             told = table(browser, node)

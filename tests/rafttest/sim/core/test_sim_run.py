@@ -220,12 +220,16 @@ def test_combined_trace_hash_depends_on_seeds_and_faults_but_not_on_job_count(
     assert trace("--seed", "3", "--runs", "1") != trace("--seed", "4", "--runs", "1")
 
 
-def test_disabled_faults_and_node_and_tick_limits_appear_in_a_runs_options_and_its_rerun_command() -> None:
-    one = Run(3, ("crash", "clog"), spares=0, until=30)
+@pytest.mark.slow
+def test_faults_left_out_of_a_run_do_not_happen_and_are_listed_in_its_arguments() -> None:
+    effects = {"partitions", "clogs"}
+    whole = Run(11, spares=0, until=100)
+    assert effects <= run(11, options=whole.options()).counts.keys()
+    one = whole.leave_out(["partition", "partition_one_way", "clog"])
     options = one.options()
-    assert (options.spares, options.ticks) == (0, 30)
-    assert {"crash", "clog"} & {*options.intervals} == set()
-    assert one.arguments() == "--seed 3 --without crash,clog --spares 0 --until 30"
+    assert not effects & run(11, options=options).counts.keys()
+    assert (options.spares, options.ticks) == (0, 100)
+    assert one.arguments() == "--seed 11 --without partition,partition_one_way,clog --spares 0 --until 100"
 
 
 @pytest.mark.long
