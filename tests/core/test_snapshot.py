@@ -425,7 +425,7 @@ class RememberingStorage(SlowStorage):
 
 
 @pytest.mark.parametrize("sends_empty", [True, False], ids=["must send", "may send"])
-def test_follower_needing_compacted_entries_with_known_terms_gets_a_snapshot_on_rejection_not_on_ack(
+def test_follower_that_needs_compacted_entries_gets_a_snapshot_if_it_rejects_an_append_but_not_if_it_accepts_one(
     sends_empty: bool,
 ) -> None:
     storage = RememberingStorage(storage_of(ConfState((1, 2, 3)), (1,) * 5, commit=5))
