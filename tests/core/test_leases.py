@@ -12,8 +12,8 @@ from harness import (
     append,
     beat_back,
     change,
-    elect,
     follow,
+    grants,
     heartbeat,
     host,
     leader,
@@ -24,7 +24,7 @@ from harness import (
 
 from pyraft import CampaignRefusal, MisuseError, ReadDroppedError, ReadOnlyOption, ReadState, Role
 from pyraft.core.lease import LeaderLease, LeasePromise
-from raftpb.enums import MSG_APP_RESP, MSG_HEARTBEAT, MSG_TIMEOUT_NOW, MSG_VOTE_RESP
+from raftpb.enums import MSG_APP_RESP, MSG_HEARTBEAT, MSG_TIMEOUT_NOW, MSG_VOTE, MSG_VOTE_RESP
 from raftpb.message import ConfState, Message, Snapshot, SnapshotMetadata
 
 LEASES = ReadOnlyOption.ReadOnlyLeaseBased
@@ -165,9 +165,9 @@ def test_msg_timeout_now_ends_the_lease_for_the_term(ends: bool, runs: bool) -> 
     assert bool(_read(node)) is runs
 
     node.step(heartbeat(node.term + 1))
-    while node.role is Role.StateFollower:
-        node.tick()
-    elect(node)
+    # The leadership comes back without a tick, so the old term's lease has not expired.
+    node.step(*grants(of_type(node.step(Message(MSG_TIMEOUT_NOW, 1, 2, node.term)), MSG_VOTE)))
+    assert node.role is LEADER
     follow(node, 2, 3)
     assert _read(node) == []
     node.step(beat_back(node.term, _beat(node)))

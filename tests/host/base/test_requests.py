@@ -72,8 +72,8 @@ class Process:
 def test_requests_are_resent_in_their_original_order() -> None:
     """A node proposes requests 1 and 2 in one log entry, and 3 and 4 in another. The first entry is lost, only request
     4 is answered, and then the leader changes. Request 3 depends on 2, so it is skipped if it reaches the log first. It
-    would then stay unanswered if this node is the new leader, because a leader resends its own requests no further.
-    So at the change of leader, the node must resend 1, 2 and 3 in that order.
+    could then stay unanswered if this node is the new leader, because a node does not resend its requests while it
+    leads. At the change of leader, the node must therefore resend 1, 2 and 3 in that order.
     """
 
     async def scenario() -> None:

@@ -203,6 +203,7 @@ def test_faults_left_out_of_a_run_do_not_happen_and_are_listed_in_its_arguments(
     one = whole.leave_out(["crash", "stall"])
     assert not effects & simulate(one).counts.keys()
     assert one.options().seconds == 6.0
+    assert not {"crash", "stall"} & one.options().faults.keys()
     assert one.arguments() == "--seed 11 --without crash,stall --until 60"
 
 

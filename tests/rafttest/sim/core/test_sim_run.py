@@ -229,6 +229,7 @@ def test_faults_left_out_of_a_run_do_not_happen_and_are_listed_in_its_arguments(
     options = one.options()
     assert not effects & run(11, options=options).counts.keys()
     assert (options.spares, options.ticks) == (0, 100)
+    assert not {*one.without} & options.intervals.keys()
     assert one.arguments() == "--seed 11 --without partition,partition_one_way,clog --spares 0 --until 100"
 
 
