@@ -1,6 +1,6 @@
 """A replicated dict on `ReadyLoop` and `SqliteStorage`, with gRPC as a transport of its own. It needs no protoc.
 
-python -m examples.grpc_node 1 127.0.0.1:7101 --first-start --founders 127.0.0.1:7101
+python grpc_node.py 1 127.0.0.1:7101 --first-start --founders 127.0.0.1:7101 127.0.0.1:7102 127.0.0.1:7103
 
 docs/transport.md starts three nodes and calls them. It also has the limits, and the rules that the comments cite.
 """
@@ -22,13 +22,19 @@ from grpc import StatusCode
 import pyraft
 import raftpb
 from pyraft.io import SqliteStorage
-from raftpb import Entry, Message
+from raftpb import Entry, Message, MessageType
+
+logger = logging.getLogger(__name__)
 
 SERVICE = "example.Dict"  # Give each Raft group another name, so that it refuses the others' nodes (rule 8).
-OPTIONS = [
+SERVER_OPTIONS = [
     ("grpc.max_receive_message_length", 1 << 30),  # The default of 4 MiB would refuse a larger snapshot (rule 9).
-    ("grpc.max_reconnect_backoff_ms", 500),  # Reach a restarted peer soon.
     ("grpc.so_reuseport", 0),  # Refuse a port that another node has.
+]
+CHANNEL_OPTIONS = [
+    ("grpc.keepalive_time_ms", 5_000),  # Pings find a silent connection (rule 12).
+    ("grpc.keepalive_timeout_ms", 10_000),  # On the server, these two would hang up on clients that pause.
+    ("grpc.max_reconnect_backoff_ms", 500),  # Reach a restarted peer soon.
     ("grpc.enable_http_proxy", 0),
 ]
 ID_BYTES = 16  # A command in the log is a random request id of this length, and then the client's JSON.
@@ -39,8 +45,10 @@ def to_json(value: object) -> bytes:
 
 
 def from_json(data: bytes) -> Any:
-    with suppress(ValueError, RecursionError):  # Anything but JSON becomes None.
+    try:
         return json.loads(data.decode())
+    except (ValueError, RecursionError):
+        return None
 
 
 def is_valid_peer(id: int, address: str) -> bool:
@@ -54,39 +62,47 @@ class Link:
     def __init__(self, raft: pyraft.RawNode, own_address: str, address: str) -> None:
         self.raft = raft
         self.sender = [("sender-bin", to_json([raft.config.id, own_address]))]
-        self.channel = grpc.aio.secure_channel(address, grpc.local_channel_credentials(), OPTIONS)
+        self.channel = grpc.aio.secure_channel(address, grpc.local_channel_credentials(), CHANNEL_OPTIONS)
         self.step = self.channel.unary_unary(f"/{SERVICE}/Step")
-        self.queue: asyncio.Queue[Message] = asyncio.Queue(maxsize=4096)
+        self.entry_queue: asyncio.Queue[Message] = asyncio.Queue(maxsize=4096)
+        self.control_queue: asyncio.Queue[Message] = asyncio.Queue(maxsize=4096)
+        self.failure: str | None = None  # Why the latest frame was lost, if it was.
 
     def send(self, messages: list[Message]) -> None:
+        """Queue entries apart from the rest, so that heartbeats, votes and answers overtake them (rule 13)."""
         for message in messages:
+            is_for_log = message.type in (MessageType.MsgApp, MessageType.MsgProp)
+            queue = self.entry_queue if is_for_log else self.control_queue
             try:
-                self.queue.put_nowait(message)
+                queue.put_nowait(message)
             except asyncio.QueueFull:  # Never wait for a slow peer (rules 2 and 3).
                 self.raft.report_unreachable(message.to)
 
-    async def run(self) -> None:
-        """Deliver one batch at a time, which keeps the messages in order (rule 5)."""
+    async def run(self, queue: asyncio.Queue[Message]) -> None:
+        """Deliver one batch at a time, which keeps a queue's messages in order (rule 5)."""
         while True:
-            batch = [await self.queue.get()]
-            batch += [self.queue.get_nowait() for _ in range(min(self.queue.qsize(), 100))]
-            await self.deliver(batch, seconds=5)
+            batch = [await queue.get()]
+            batch += [queue.get_nowait() for _ in range(min(queue.qsize(), 100))]
+            await self.deliver(batch)
 
     async def send_snapshot(self, message: Message) -> None:
-        """Bypass the queue, so that heartbeats go on. Appends could overtake too, so report on arrival (rule 4)."""
-        has_arrived = await self.deliver([message], seconds=300)
-        status = pyraft.SnapshotStatus.SnapshotFinish if has_arrived else pyraft.SnapshotStatus.SnapshotFailure
-        self.raft.report_snapshot(message.to, status)
+        """Bypass the queues, so that heartbeats go on. Appends could overtake too, so report on arrival (rule 4)."""
+        if await self.deliver([message]):
+            self.raft.report_snapshot(message.to, pyraft.SnapshotStatus.SnapshotFinish)
+        else:
+            self.raft.report_snapshot(message.to, pyraft.SnapshotStatus.SnapshotFailure)
 
-    async def deliver(self, batch: list[Message], seconds: float) -> bool:
+    async def deliver(self, batch: list[Message]) -> bool:
         frame = b"".join(len(data).to_bytes(4) + data for data in map(raftpb.encode_message, batch))
         try:
-            await self.step(frame, metadata=self.sender, timeout=seconds)
-        except grpc.RpcError as error:
-            if error.code() is not StatusCode.UNAVAILABLE:  # A peer may be down, but a refusal needs you (rule 9).
-                logging.warning("node %d has not accepted a frame: %s", batch[0].to, error.details())
+            await self.step(frame, metadata=self.sender, timeout=300)  # A slow link is not a dead one (rule 12).
+        except grpc.RpcError as error:  # Only its text tells a failed handshake from a peer that is down (rule 9).
+            if error.details() != self.failure:
+                self.failure = error.details()
+                logger.warning("node %d has not accepted a frame: %s", batch[0].to, self.failure)
             self.raft.report_unreachable(batch[0].to)
             return False
+        self.failure = None
         return True
 
 
@@ -101,6 +117,8 @@ class Node(pyraft.Duties):
         self.links: dict[str, Link] = {}
         self.requests: dict[bytes, asyncio.Future[tuple[StatusCode, str]]] = {}
         self.has_input = asyncio.Event()
+        self.is_tick_due = False
+        self.unsaved: pyraft.LogWrite | None = None
         self.tasks = asyncio.TaskGroup()  # If one task fails, the node stops.
         if not storage.snapshot().is_empty():
             self.restore(storage.snapshot())
@@ -113,21 +131,30 @@ class Node(pyraft.Duties):
             self.tasks.create_task(self.keep_ticking())
             while await self.has_input.wait():
                 self.has_input.clear()
+                if self.is_tick_due:  # However long a write has held up our messages, it counts as one tick at most.
+                    self.is_tick_due = False
+                    self.loop.tick()
                 self.loop.run()
                 if self.storage.needs_snapshot(self.driven):
                     self.storage.make_snapshot(self.driven, to_json([self.values, list(self.members.items())]))
+                if self.unsaved is not None:  # gRPC goes on admitting calls, which then share one sync (rule 13).
+                    await asyncio.to_thread(self.storage.save, self.unsaved)
+                    self.unsaved.finish()
+                    self.unsaved = None
+                    self.has_input.set()
 
     async def keep_ticking(self) -> None:
         while True:
-            self.loop.tick()
+            self.is_tick_due = True
             self.has_input.set()
             await asyncio.sleep(0.1)
 
     def link_to(self, id: int) -> Link | None:
         address = self.members.get(id) or self.senders.get(id, "")
         if address and address not in self.links:
-            self.links[address] = Link(self.raft, self.address, address)
-            self.tasks.create_task(self.links[address].run())
+            link = self.links[address] = Link(self.raft, self.address, address)
+            for queue in (link.entry_queue, link.control_queue):
+                self.tasks.create_task(link.run(queue))
         return self.links.get(address)
 
     def answer(self, command: bytes, status: StatusCode = StatusCode.OK, reason: str = "") -> None:
@@ -137,8 +164,7 @@ class Node(pyraft.Duties):
     # -- called by the ReadyLoop
 
     def persist(self, write: pyraft.LogWrite) -> None:
-        self.storage.save(write)
-        write.finish()
+        self.unsaved = write  # `run` saves it. No other write comes until this one is finished.
 
     def channel(self, to: int) -> Callable[[list[Message]], None] | None:
         return link.send if (link := self.link_to(to)) else None
@@ -146,7 +172,8 @@ class Node(pyraft.Duties):
     def send_snapshot(self, message: Message) -> bool | None:
         if link := self.link_to(message.to):
             self.tasks.create_task(link.send_snapshot(message))
-        return None if link else False  # None: the link will report the outcome.
+            return None  # The link reports the outcome.
+        return False
 
     def restore(self, snapshot: raftpb.Snapshot) -> None:
         values, members = json.loads(snapshot.data)
@@ -163,10 +190,16 @@ class Node(pyraft.Duties):
         match from_json(command[ID_BYTES:]):  # A new leader's empty entry matches no case.
             case ["put", str(key), str(value)]:
                 self.values[key] = value
+            case ["add", int(id), str(address)] if id in self.members and self.members[id] != address:
+                self.answer(command, StatusCode.ALREADY_EXISTS, f"node {id} is at {self.members[id]}")
+                return
             case ["add", int(id), str(address)] if is_valid_peer(id, address):
-                if self.members.setdefault(id, address) != address:
-                    self.answer(command, StatusCode.ALREADY_EXISTS, f"node {id} is at {self.members[id]}")
-        self.answer(command)  # Only the first answer to a request counts.
+                self.members[id] = address
+        self.answer(command)
+
+    def change_role(self, soft_state: pyraft.SoftState) -> None:
+        if soft_state.leader:
+            logger.info("the leader is %d", soft_state.leader)
 
     def refuse_changes(self, refused: Sequence[pyraft.RefusedConfChange]) -> None:
         for refusal in refused:
@@ -217,10 +250,11 @@ class Node(pyraft.Duties):
             self.has_input.set()
             status, reason = await asyncio.wait_for(outcome, timeout=5)
         except (pyraft.ProposalDroppedError, pyraft.ReadDroppedError) as error:
-            is_too_large = error.reason is pyraft.DropReason.TOO_LARGE
-            status, reason = StatusCode.RESOURCE_EXHAUSTED if is_too_large else StatusCode.UNAVAILABLE, str(error)
+            status, reason = StatusCode.UNAVAILABLE, str(error)
+            if error.reason is pyraft.DropReason.TOO_LARGE:
+                status = StatusCode.RESOURCE_EXHAUSTED
         except TimeoutError:
-            status, reason = StatusCode.DEADLINE_EXCEEDED, "the group has not answered; a write may still be applied"
+            status, reason = StatusCode.DEADLINE_EXCEEDED, "the group has not answered, so the outcome is unknown"
         finally:
             del self.requests[request_id]
         if status is not StatusCode.OK:
@@ -236,10 +270,11 @@ async def serve(id: int, address: str, founders: list[str], first_start: bool) -
             node.raft.bootstrap([pyraft.Peer(one, command) for one, command in adds.items()])
         unary = grpc.unary_unary_rpc_method_handler
         methods = grpc.method_handlers_generic_handler(SERVICE, {"Step": unary(node.step), "Call": unary(node.call)})
-        server = grpc.aio.server(handlers=[methods], options=OPTIONS)
+        server = grpc.aio.server(handlers=[methods], options=SERVER_OPTIONS)
         server.add_secure_port(address, grpc.local_server_credentials())  # Only this machine may connect (rule 8).
         storage.claim(id, f"{SERVICE} at {address}")  # The others would not find this node at a new address.
         await server.start()
+        logger.info("serving at %s", address)
         try:
             await node.run()
         finally:
@@ -249,12 +284,17 @@ async def serve(id: int, address: str, founders: list[str], first_start: bool) -
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description="Run one node of a replicated dict.")
     parser.add_argument("id", type=int)
-    parser.add_argument("address", help="HOST:PORT on this machine")
+    parser.add_argument("address", help="127.0.0.1:PORT or [::1]:PORT; the local credentials refuse other addresses")
     parser.add_argument("--founders", nargs="+", default=[], help="the addresses of nodes 1, 2, ...; none for a joiner")
     parser.add_argument("--first-start", action="store_true", help="create the file node-ID.db")
     flags = parser.parse_args()
-    peers = dict(enumerate(flags.founders, 1)) or {flags.id: flags.address}
-    if peers.get(flags.id) != flags.address or not all(is_valid_peer(*peer) for peer in peers.items()):
-        parser.error("expected addresses as HOST:PORT, and an id above 0 that is this node's place among any founders")
+    founders = dict(enumerate(flags.founders, 1))
+    for peer in [(flags.id, flags.address), *founders.items()]:
+        if not is_valid_peer(*peer):
+            parser.error(f"expected an id above 0 and an address as HOST:PORT, got {peer}")
+    if founders and founders.get(flags.id) != flags.address:
+        parser.error(f"expected {flags.address} as address number {flags.id} of --founders")
+    logging.basicConfig(format=f"%(asctime)s %(levelname)s node {flags.id}: %(message)s")
+    logger.setLevel(logging.INFO)
     with suppress(KeyboardInterrupt):
         asyncio.run(serve(**vars(flags)))

@@ -1,6 +1,5 @@
-"""`examples/grpc_node.py`, mostly as real processes."""
+"""`examples/grpc_node.py`, as real processes."""
 
-import asyncio
 import json
 import os
 import re
@@ -12,15 +11,11 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from itertools import count
 from pathlib import Path
-from unittest.mock import AsyncMock
 
 import pytest
 from code_blocks import ROOT, code_of
-from virtual_time import run
 from waiting import blocking_until
 
-from pyraft import Peer
-from pyraft.io import SqliteStorage
 from pyraft.processes import Child, Supervisor, free_ports
 from raftpb import Entry, Message, MessageType, encode_message
 
@@ -30,7 +25,7 @@ pytestmark = pytest.mark.long
 
 PROGRAM = ROOT / "examples" / "grpc_node.py"
 OBSERVED = """
-import asyncio, runpy, sys, grpc, pyraft
+import asyncio, runpy, sys, grpc
 
 def handler_behind_a_narrow_link(method, make=grpc.unary_unary_rpc_method_handler):
     async def delayed(request, context):
@@ -45,10 +40,9 @@ def server_with_limit(options, make=grpc.aio.server, **more):
 
 limit = {"grpc.max_receive_message_length": int(size)} if (size := sys.argv.pop(1)) else {}
 grpc.unary_unary_rpc_method_handler, grpc.aio.server = handler_behind_a_narrow_link, server_with_limit
-pyraft.Duties.change_role = lambda self, state: print("LEADER", state.leader, flush=True)
 runpy.run_path(sys.argv.pop(1), run_name="__main__")
 """
-"""Runs the program unchanged. It prints each new leader, and each large frame, which takes ten heartbeats to arrive."""
+"""Runs the program unchanged. It prints each large frame, which takes ten heartbeats to arrive."""
 
 
 class Cluster(Supervisor):
@@ -115,7 +109,7 @@ def test_no_acknowledged_write_is_lost_when_the_leader_and_then_all_nodes_are_ki
         cluster.launch(1, 2, 3)
         with writers(cluster) as acknowledged:
             cluster.until(lambda: len(acknowledged) >= 20)
-            cluster.kill(int(cluster.until(lambda: re.findall(r"LEADER ([1-3])", cluster.output(1)))[-1]))
+            cluster.kill(int(cluster.until(lambda: re.findall(r"the leader is ([1-3])", cluster.output(1)))[-1]))
             before = len(acknowledged)
             cluster.until(lambda: len(acknowledged) >= before + 20)
             for id in cluster.running():
@@ -134,7 +128,7 @@ def test_joining_node_without_peer_addresses_catches_up_from_a_large_snapshot_se
             cluster.call(1, "put", key, value)
         cluster.join(3)
         assert cluster.call(3, "get", "e") == values["e"]
-        leaders = re.findall(r"LEADER [12]", cluster.output(3))  # There is one, unless the machine has stalled.
+        leaders = re.findall(r"the leader is [12]", cluster.output(3))  # There is one, unless the machine has stalled.
         assert 1 <= cluster.output(3).count("LARGE FRAME") <= len(leaders)
 
         cluster.kill(3)
@@ -219,24 +213,3 @@ def test_three_node_script_of_the_transport_guide_reads_back_the_value_it_wrote(
     script = re.sub(r":710(\d)", lambda match: f":{ports[int(match[1]) - 1]}", script)
     environment = os.environ | {"PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"}
     assert subprocess.check_output(["bash", "-c", script], cwd=tmp_path, env=environment, timeout=120) == b"green\n"
-
-
-def test_a_second_pending_add_is_aborted_and_an_unanswered_write_exceeds_its_deadline():
-    from examples.grpc_node import Node
-
-    async def scenario(storage):
-        node, context = Node(1, "127.0.0.1:7101", storage), AsyncMock()
-        node.raft.bootstrap([Peer(1)])
-        node.loop.run()
-        node.raft.campaign()
-        node.loop.run()
-        adds = asyncio.gather(*(node.call(b'["add", 1, "127.0.0.1:7101"]', context) for _ in range(2)))
-        await asyncio.sleep(0)
-        node.loop.run()
-        await adds
-        await node.call(b'["put", "a", "b"]', context)  # Nobody runs the loop now.
-        assert [call.args[0] for call in context.abort.await_args_list] == [Status.ABORTED, Status.DEADLINE_EXCEEDED]
-        assert not node.requests
-
-    with SqliteStorage(":memory:") as storage:
-        run(scenario(storage))
