@@ -12,7 +12,7 @@ from typing import Final
 
 from msgspec import msgpack
 
-from pyraft import NodeProxy, ProgressState, ProposalDroppedError, RawNode, ReadState
+from pyraft import DropReason, NodeProxy, ProgressState, ProposalDroppedError, RawNode, ReadState
 from pyraft.io import SqliteStorage, Transport
 from raftpb import ConfChange, ConfChangeType, Entry, EntryType, Snapshot, decode_conf_change
 
@@ -179,10 +179,16 @@ class Node(StoreCalls):
             raise InvalidItemError(f"the command does not match the type Command: {error}") from None
 
         def propose(tag: bytes) -> None:
+            self._check_leader()
             self.raft.propose(msgpack.encode((tag, commands)))
 
         results: list[Result] = await self._requests.run(propose, repeat)
         return results
+
+    def _check_leader(self) -> None:
+        """Raft follows a removed leader until the election. Drop a proposal to it here, so that it is tried again."""
+        if self.raft.basic_status().soft_state.leader in self.members.removed:
+            raise ProposalDroppedError(DropReason.NO_LEADER)
 
     def read(self) -> asyncio.Future[Store]:
         """Return a future for the state, resolved once it includes every write that completed before this call."""
@@ -228,6 +234,7 @@ class Node(StoreCalls):
             if self.members.changed(id, address) == self.members:
                 self._requests.finish(tag)
             else:
+                self._check_leader()
                 self.raft.propose_conf_change(ConfChange(kind, id, change_context(address, tag)))
 
         # A leader accepts one membership change at a time, so retry until this one is accepted.
