@@ -51,6 +51,7 @@ def replace_stdlib(patches: Patches, sim: Simulation) -> None:
     _contain_process(patches)
     _capture_logs(patches)
     _exempt_imports(patches)
+    _refuse_grpc(patches, sim)
     for owner, name, action, advice in _REFUSED:
         if hasattr(owner, name):  # Windows has no `os.fork`.
             patches.substitute(owner, name, partial(_refuse, sim, action, advice))
@@ -58,6 +59,17 @@ def replace_stdlib(patches: Patches, sim: Simulation) -> None:
 
 def _refuse(sim: Simulation, action: str, advice: str, *_: object, **__: object) -> None:
     sim.report.refuse(action, advice)
+
+
+def _refuse_grpc(patches: Patches, sim: Simulation) -> None:
+    """Refuse gRPC before it opens a socket, because an exception at that point crashes the interpreter.
+
+    The factories come from the modules that define them, since a program may have put its own into `grpc.aio`.
+    """
+    server, channel = sys.modules.get("grpc.aio._server"), sys.modules.get("grpc.aio._channel")
+    for module, name in ((server, "server"), (channel, "secure_channel"), (channel, "insecure_channel")):
+        if hasattr(module, name):
+            patches.substitute(module, name, partial(_refuse, sim, f"calls grpc.aio.{name}", USE_STREAMS))
 
 
 def _exempt_imports(patches: Patches) -> None:

@@ -4,6 +4,7 @@ import re
 from types import ModuleType
 from unittest.mock import Mock
 
+import pytest
 from code_blocks import ROOT
 
 from rafttest.loop_sim.stdlib import replace_stdlib
@@ -13,6 +14,7 @@ NOT_EVERYWHERE = {"fcntl.fcntl", "os.fdatasync", "os.fork", "os.pwritev", "os.sy
 
 
 def test_docs_list_exactly_the_standard_library_functions_that_the_simulator_patches(monkeypatch):
+    pytest.importorskip("grpc.aio")  # Its functions are replaced only if it is loaded.
     for name in ("random.seed", "sys.set_asyncgen_hooks", "rafttest.loop_sim.clocks._read_time_zone"):
         monkeypatch.setattr(name, Mock())
     patches, simulation = Mock(), Mock()
