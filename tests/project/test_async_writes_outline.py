@@ -53,7 +53,7 @@ class Cluster:
     """The test's thread carries the messages, and ticks only the node that is to lead."""
 
     def __init__(self, folder):
-        self.folder, self.drivers, self.threads, self.exits = folder, {}, {}, []
+        self.folder, self.drivers, self.exits = folder, {}, []
         self.network, self.isolated, self.snapshots = deque(), None, Counter()
         self.outline = {}
         exec(code_of("docs/reference/core.md", "async_writes.py"), self.outline)
@@ -63,19 +63,14 @@ class Cluster:
         storage, machine = EagerStorage(self.folder / f"node-{id}.db"), Text()
         machine.restore(storage.snapshot())
         node = RawNode(Config(id=id, storage=storage, async_storage_writes=True, check_quorum=False, random=Random(id)))
-        others = set(threading.enumerate())
         self.drivers[id] = self.outline["Driver"](node, storage, machine, self.network.append)
-        self.threads[id] = set(threading.enumerate()) - others
         self.call(id, RawNode.has_ready)
 
     def stop(self, id):
         driver = self.drivers.pop(id)
         driver.machine.gate.set()
-        driver.to_append.put(None)
-        blocking_until(lambda: not all(thread.is_alive() for thread in self.threads[id]))
-        driver.to_apply.put(None)
-        for thread in self.threads[id]:
-            thread.join(30)
+        driver.stop()
+        assert not any(thread.is_alive() for thread in driver.threads.values())
         driver.storage.close()
 
     def call(self, id, method, *args):
