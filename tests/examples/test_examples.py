@@ -1,6 +1,8 @@
 """The small examples print the expected output, and docs/ready.md matches the minimal Ready loop."""
 
 import asyncio
+import json
+import os
 import re
 import runpy
 from pathlib import Path
@@ -12,7 +14,7 @@ from virtual_time import run
 from examples import durable_state, etcd_node, large_state, sqlite_storage, tcp_transport
 from examples.sqlite_storage import SqliteStorage
 from pyraft import NO_LIMIT, CompactedError, MemoryStorage, Ready, UnavailableError
-from raftpb import EntryType
+from raftpb import EntryType, encode_entry
 from raftpb.message import ConfState, Entry, HardState, Snapshot, SnapshotMetadata
 
 ROOT = Path(__file__).parents[2]
@@ -34,6 +36,16 @@ def test_durable_loop_example_resumes_from_its_file_after_a_torn_write(
         with file.open("a") as log:
             log.write('[["08')  # the machine loses power while it writes
     assert capsys.readouterr().out.splitlines() == ["hello", "hello world", "hello world again"]
+
+
+@pytest.mark.parametrize("torn", [b"", b'[["08'])
+def test_durable_loop_example_syncs_the_log_that_it_reads(tmp_path, monkeypatch, torn):
+    path, synced = tmp_path / "words.log", []
+    line = json.dumps([[encode_entry(Entry(term=1, index=1)).hex()], ""]).encode() + b"\n"
+    path.write_bytes(line + torn)
+    monkeypatch.setattr(os, "fsync", lambda descriptor: synced.append(os.fstat(descriptor)))
+    assert runpy.run_module("examples.durable_loop")["read_log"](path).last_index() == 1
+    assert [(file.st_ino, file.st_size) for file in synced] == [(path.stat().st_ino, len(line))]
 
 
 def test_three_nodes_survive_the_loss_of_their_leader(capsys: pytest.CaptureFixture[str]) -> None:
