@@ -5,7 +5,7 @@ and without losing any. When the work is done, it delivers the message's `respon
 and through `RawNode.step_storage` to this node. Nothing else waits for the disk.
 
     MsgStorageAppend   write `snapshot`, `entries`, and HardState(term, vote, commit) unless all three are 0; make it
-                       durable if there are responses; deliver them
+                       durable if there are responses, or its Ready has `must_sync`; deliver the responses
     MsgStorageApply    apply `entries`; deliver the response
 
 Source: etcd rawnode.go newStorageAppendMsg, newStorageAppendRespMsg, newStorageApplyMsg; thesis §10.2.1.

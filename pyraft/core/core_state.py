@@ -52,6 +52,7 @@ class RaftState:
     changes_applied: u64
     misses_entries: bool
     has_refused: bool
+    uncommitted_changes: tuple[int, ...] = ()
 
 
 @final

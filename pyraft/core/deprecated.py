@@ -166,6 +166,13 @@ def _nested_arguments(arguments: dict[str, Any]) -> dict[str, Any]:
     return {field.name: getattr(state, field.name) for field in fields(state)}
 
 
+def _unpickle_state(state: CoreState, pickled: Any) -> None:
+    """Restore a pickled CoreState. A pickle from before 0.12 gets the default of `uncommitted_changes`."""
+    values = pickled[1] if isinstance(pickled, tuple) else pickled  # only the interpreted class has slots
+    for name, value in {"uncommitted_changes": (), **values}.items():
+        setattr(state, name, value)
+
+
 # -- Config
 
 
@@ -204,6 +211,7 @@ def install() -> None:
     _accept(Config, RENAMED_OPTIONS, _renamed_arguments)
     for old, new in RENAMED_OPTIONS.items():
         setattr(Config, old, renamed_attribute(f"Config.{old}", new))
+    CoreState.__setstate__ = _unpickle_state  # type: ignore[attr-defined]
     _accept(CoreState, FLAT_FIELDS, _nested_arguments)
     for name in FLAT_FIELDS:
         setattr(CoreState, name, _flat_field(name))

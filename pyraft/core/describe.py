@@ -117,7 +117,7 @@ def describe_message(message: Message, formatter: EntryFormatter = quote) -> str
 def describe_ready(ready: Ready, formatter: EntryFormatter = quote, must_sync: bool | None = None) -> str:
     """Format the contents of a Ready. An empty one gives `<empty Ready>`, without a newline.
 
-    If given, `must_sync` is shown instead of `ready.must_sync`, which also accounts for snapshots.
+    If given, `must_sync` is shown instead of `ready.must_sync`, so that a trace can show etcd's flag.
     """
     if ready.is_empty():
         return "<empty Ready>"

@@ -148,7 +148,7 @@ class Ready:
         aborted_reads: Reads that will never be answered.
         refused_conf_changes: Membership changes that this leader refused and replaced with empty entries.
         must_sync: Whether you must sync the write to disk before you send `messages`. Unlike etcd's `MustSync`, it
-            takes the snapshot into account.
+            takes the snapshot and the commit of a membership change into account.
     """
 
     __slots__ = (

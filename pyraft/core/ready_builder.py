@@ -9,6 +9,7 @@ Source: etcd rawnode.go readyWithoutAccept, acceptReady, HasReady, Advance.
 
 from __future__ import annotations
 
+from bisect import bisect_left, bisect_right
 from dataclasses import dataclass
 from typing import final
 
@@ -137,7 +138,11 @@ def build_ready(r: Raft, builder: ReadyBuilder) -> Ready:
         made.entries = unstable.next_entries()
         made.snapshot = unstable.next_snapshot()
         unstable.accept_in_progress()
+        if r.uncommitted_changes or count_changes(made.entries) != 0:
+            r.uncommitted_changes = _changes_after_write(r.uncommitted_changes, made)
     made.must_sync = promised_anew or bool(made.entries) or made.snapshot is not None
+    if r.uncommitted_changes:
+        _sync_committed_changes(r, made)
     if log.applying < log.committed:
         made.committed_entries = log.next_committed(not r.async_storage_writes)
 
@@ -168,6 +173,27 @@ def build_ready(r: Raft, builder: ReadyBuilder) -> Ready:
     if r.tracer is not None:
         r.tracer.ready(r)
     return made
+
+
+def _changes_after_write(changes: tuple[int, ...], made: Ready) -> tuple[int, ...]:
+    """Return the indexes in `changes` that the write of `made` leaves in the log, and those of its own changes."""
+    if made.snapshot is not None:
+        changes = ()
+    elif made.entries:
+        changes = changes[: bisect_left(changes, made.entries[0].index)]
+    return changes + tuple([entry.index for entry in made.entries if entry.type is not ENTRY_NORMAL])
+
+
+def _sync_committed_changes(r: Raft, made: Ready) -> None:
+    """Set `must_sync` if the commit index newly covers a membership change.
+
+    If a power failure undid that commit, the node would need the votes of members that may be gone for good. The change
+    need not be among `made.committed_entries`, whose size is limited.
+    """
+    committed = bisect_right(r.uncommitted_changes, r.log.committed)
+    if committed != 0:
+        made.must_sync = True
+        r.uncommitted_changes = r.uncommitted_changes[committed:]
 
 
 def _add_storage_requests(r: Raft, made: Ready, waiting: list[Message]) -> None:

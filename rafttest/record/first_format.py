@@ -48,7 +48,7 @@ _LATER_ANOMALIES: Final = ("foreign_log_suspected", "foreign_appends")
 
 NOT_RECORDED: Final = frozenset(
     {
-        *("applied_config", "changes_applied", "misses_entries", "has_refused"),
+        *("applied_config", "changes_applied", "misses_entries", "has_refused", "uncommitted_changes"),
         *("promise.leader", "builder.changes", "log.handed_out", "lease.rounds", "refused_conf_changes.change"),
         *(f"anomalies.{name}" for name in _LATER_ANOMALIES),
     }

@@ -154,6 +154,7 @@ class Player:
         config = decode_config(config_fields, around)
         config_fields.finish()
         state_fields = Fields(cursor)
+        self._syncs_changes = "uncommitted_changes" in state_fields
         if self._is_first_format:
             state = first_format.decode_state(state_fields, self.segment)
             raw = {name: value for name, value in encode_state(state).items() if name not in first_format.NOT_RECORDED}
@@ -310,6 +311,8 @@ class Player:
                 arguments = (shortcuts.without_old_position(self.node, *arguments),)
         elif one.call is calls.ADVANCE and self._is_of_release and not self._is_first_format:
             shortcuts.skip_own_acks(self.node)
+        elif one.call is calls.READY and not self._syncs_changes:
+            shortcuts.skip_sync_of_changes(self.node)
         answer = getattr(self.node, one.call.name)(*arguments)
         if isinstance(answer, Ready):
             self._note_ready(answer)

@@ -33,6 +33,11 @@ def skip_own_acks(node: RawNode) -> None:
         node._builder.self_messages = own[-1:]
 
 
+def skip_sync_of_changes(node: RawNode) -> None:
+    """Before `ready`, drop the uncommitted membership changes: releases up to 0.11 did not sync their commit."""
+    node._raft.uncommitted_changes = ()
+
+
 def cache_compared_term(node: RawNode, m: Message, recorded_output: bytes) -> None:
     """Before a `step` that read the Storage and refused a snapshot, cache the term that releases up to 0.9 cached."""
     if m.snapshot is not None and output.describe(recorded_output)[0].startswith("raised InvalidMessageError"):

@@ -197,6 +197,7 @@ _CONFIGURATION: Final = object_of(
 
 _CODECS: Final[dict[str, Codec[Any]]] = {
     "applied_config": optional(_CONFIGURATION),
+    "uncommitted_changes": _IDS,
     "log.handed_out": tuple_of(pair_of(codecs.NUMBER, codecs.NUMBER)),
     "log.unstable.base_term": codecs.SIGNED,
     "log.unstable.entries": codecs.ENTRIES,
@@ -272,6 +273,8 @@ def encode_state(state: CoreState) -> dict[str, bytes]:
 def decode_state(fields: Fields) -> CoreState:
     state = RawNode(Config(id=1, storage=MemoryStorage(), logger=NullLogger())).export_state()
     for name, owner, short, codec in _leaves(state):
+        if name == "uncommitted_changes" and name not in fields:  # recorded before 0.12
+            continue
         cursor = fields.take(name)
         setattr(owner, short, codec.decode(cursor))
         cursor.finish()

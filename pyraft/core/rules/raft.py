@@ -123,6 +123,10 @@ class Raft:
         `election_timeout`.
         """
 
+        # Syncing.
+        self.uncommitted_changes: tuple[int, ...] = ()
+        """The indexes of the written membership changes whose commit no Ready has reported yet, in ascending order."""
+
         # Leases.
         self.promise = LeasePromise(
             self.election_timeout,

@@ -8,6 +8,7 @@ Source: etcd raft.go newRaft, loadState; docs/storage.md on restarting.
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from typing import Final
 
 from pyraft.core.confchange.restore import restore
@@ -43,12 +44,14 @@ def new_raft(config: Config) -> Raft:
         r.vote = hard_state.vote
         r.log.commit_to(hard_state.commit)
     r.stored = HardState(r.term, r.vote, r.log.committed)
+    changes, known_committed = _find_uncommitted_changes(r)
     if not r.disable_conf_change_validation:
-        _commit_changes(r)
+        r.log.commit_to(known_committed)
     _raise_term(r)
     _restore_applied(r, config.applied, covered)
     if r.log.committed <= covered:
         r.stored.commit = r.log.committed
+    r.uncommitted_changes = tuple(changes[bisect_right(changes, r.stored.commit) :])
     if config.conf_state is None:
         _check_no_change_is_skipped(r, covered)
         if covered != 0 and conf_state.is_empty():
@@ -127,13 +130,14 @@ def _restore_configuration(r: Raft, conf_state: ConfState) -> None:
     membership.switch_to(r, config, progress)
 
 
-def _commit_changes(r: Raft) -> None:
-    """Commit the log up to its second-to-last membership change, since a power failure can lose the commit index.
+def _find_uncommitted_changes(r: Raft) -> tuple[list[int], u64]:
+    """Return the indexes of the membership changes above the commit index, and the last that must be committed, or 0.
 
-    This is safe because a leader appends a change only after applying the previous one. The exception is the bootstrap
-    changes, which are written together. Without this step, the node could start in a long-outdated configuration and
-    win an election there.
+    A power failure can lose the commit index, so the node could start in a long-outdated configuration and win an
+    election there. But the second-to-last change is committed, because a leader that validates changes appends one only
+    after applying the previous one. The exception is the bootstrap changes, which are written together.
     """
+    changes: list[int] = []
     log = r.log
     index: u64 = log.committed + 1
     last: u64 = log.last_index()
@@ -157,10 +161,11 @@ def _commit_changes(r: Raft) -> None:
             else:
                 before = change
             change = entry.index
+            changes.append(change)
         index += len(entries)
     if unknown != 0:
         r.logger.warning("%x: entry %d has an unknown type; load each entry's type as an EntryType", r.id, unknown)
-    log.commit_to(before)
+    return changes, before
 
 
 def _raise_term(r: Raft) -> None:

@@ -8,7 +8,8 @@
 
 With synchronous writes, each step first runs the earlier steps that are still missing. With asynchronous writes,
 responses to the node itself wait until `hear_all` passes them to the core. A write is synced only if its Ready has
-`must_sync` or, with asynchronous writes, if it has responses. A crash may come between any two steps.
+`must_sync` or, with asynchronous writes, if it has responses. A commit index alone is not synced for its
+`must_sync`. A crash may come between any two steps.
 """
 
 from __future__ import annotations

@@ -115,7 +115,7 @@ class InteractionNode:
         self.apply_work.clear()
 
     def reference_must_sync(self, ready: Ready) -> bool:
-        """Return etcd/raft's MustSync for `ready`, which must be the latest Ready. That flag ignores snapshots."""
+        """Return etcd/raft's MustSync for `ready`, which must be the latest. It ignores snapshots and commits."""
         before = self._promised
         if ready.hard_state is not None:
             self._promised = (ready.hard_state.term, ready.hard_state.vote)

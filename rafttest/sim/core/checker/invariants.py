@@ -43,6 +43,7 @@ LAWS: Final[Mapping[str, str]] = {
     "S24": "The core raises only documented errors, and a call that it refuses changes nothing.",
     "S25": "A leader's record of each follower's progress is correct, and the follower's match index never decreases.",
     "S26": "A node never campaigns for a term above 1 of which it holds an entry.",
+    "S27": "The Ready that first reports the commit of a membership change has `must_sync`.",
     "D5": "A node with a damaged log does not start.",
     "D8": "A node does nothing more after its disk has failed.",
     "N11": "A message that was damaged in the network reaches no node.",

@@ -3,7 +3,7 @@
 Each hook receives an action or the status of a node, and raises Violation if that is impossible in a correct cluster.
 The checker never calls the core, so a test can construct a history that violates an invariant.
 
-This module checks S1 to S17, S19, S21, S23 to S26 and L7. `invariants` defines each of them. `clients` checks S18
+This module checks S1 to S17, S19, S21, S23 to S27 and L7. `invariants` defines each of them. `clients` checks S18
 and S20, which are about the results that clients see. `determinism` compares two runs for S22. `liveness` checks L1 to
 L11.
 
@@ -267,6 +267,11 @@ class Checker(History):
                 if life.conf_entries[-1] > life.applied:
                     raise Violation("S14", f"leader {n} appends the change {index} over {life.conf_entries}")
             life.conf_entries.append(index)
+
+    def left_unsynced(self, n: int, old_commit: int, commit: int) -> None:
+        """Check a Ready of node `n` that has no `must_sync`, and raises the commit index from `old_commit`."""
+        if changes := [index for index in self.lives[n].conf_entries if old_commit < index <= commit]:
+            raise Violation("S27", f"node {n} asks for no sync of the commit of the membership changes {changes}")
 
     def left(self, n: int, m: Message) -> None:
         """Check message `m`, which leaves node `n`."""

@@ -299,7 +299,7 @@ class SimNode(ReadyDriver):
         self.open_ready(ready)
         if self.is_asynchronous or self.crashes_here("before the write is durable"):
             return
-        is_slow = ready.must_sync and not sim.is_calm
+        is_slow = self.needs_sync and not sim.is_calm
         self.later(self.duration(sim.options.disk_delay if is_slow else 1), lambda: self._sync_and_send(ready))
 
     def _sync_and_send(self, ready: Ready) -> None:

@@ -96,6 +96,10 @@ class ReadyDriver:
         self.is_up = True
         self.opened: Ready | None = None
         """The Ready that is being handled; always None with asynchronous writes."""
+        self.needs_sync = False
+        """Whether this driver syncs the latest Ready."""
+        self._hard_state = self.disk.cache.initial_state()[0]
+        """The latest hard state that was handed out for writing."""
         self.append_work.clear()
         self.apply_work.clear()
         self.applied = snapshot.metadata.index
@@ -155,6 +159,7 @@ class ReadyDriver:
         """Check a Ready, answer its reads, and write it without syncing or queue its work. Raises SimDiskError."""
         with self._violation_filter:
             self._checker.handed_out(self.id, ready.entries, ready.snapshot)
+        self._decide_sync(ready)
         for read in ready.read_states:
             with self._violation_filter:
                 self._checker.read_answered(self.id, read.context, read.index)
@@ -168,9 +173,19 @@ class ReadyDriver:
             self.opened = ready
             self.disk.write(ready.snapshot, ready.entries, ready.hard_state)
 
+    def _decide_sync(self, ready: Ready) -> None:
+        """Check `must_sync`, and obey it except for a commit index alone, which loops ported from etcd may lose."""
+        old = self._hard_state
+        new = self._hard_state = old if ready.hard_state is None else ready.hard_state
+        if not ready.must_sync:
+            with self._violation_filter:
+                self._checker.left_unsynced(self.id, old.commit, new.commit)
+        changes_log = bool(ready.entries) or ready.snapshot is not None
+        self.needs_sync = ready.must_sync and (changes_log or new.term != old.term or new.vote != old.vote)
+
     def sync_ready(self, ready: Ready) -> None:
         """Sync the disk if the Ready requires it before its messages are sent. Raises SimDiskError."""
-        if ready.must_sync:
+        if self.needs_sync:
             self.sync()
 
     def send_ready(self, ready: Ready) -> None:

@@ -1,4 +1,4 @@
-"""Borders of S1 to S12, and S26: terms, votes, logs, commit and apply."""
+"""Borders of S1 to S12, S26 and S27: terms, votes, logs, commit and apply."""
 
 from __future__ import annotations
 
@@ -612,3 +612,21 @@ def _a_pre_vote_is_for_the_next_term(s: MadeHistory) -> None:
 @border("S26", lambda s: _campaigns_from_a_snapshot(s, 2, CANDIDATE, 2))
 def _a_founder_campaigns_for_the_first_term(s: MadeHistory) -> None:
     _campaigns_from_a_snapshot(s, 1, CANDIDATE, 1)
+
+
+# S27: the sync of a commit index
+
+
+def _leaves_unsynced_around_a_change_at_3(s: MadeHistory, old_commit: int, commit: int) -> None:
+    s.commits(2, [ADD_4])
+    s.checker.left_unsynced(1, old_commit, commit)
+
+
+@border("S27", lambda s: _leaves_unsynced_around_a_change_at_3(s, 2, 3))
+def _a_commit_below_a_change_needs_no_sync(s: MadeHistory) -> None:
+    _leaves_unsynced_around_a_change_at_3(s, 1, 2)
+
+
+@border("S27", lambda s: _leaves_unsynced_around_a_change_at_3(s, 2, 4))
+def _a_commit_after_that_of_a_change_needs_no_sync(s: MadeHistory) -> None:
+    _leaves_unsynced_around_a_change_at_3(s, 3, 4)
