@@ -1,7 +1,7 @@
 """Guard allows only one call into a node at a time, and none after the node has failed.
 
-Hot-path methods test and set `is_closed` directly, and the others use `with guard:`. Since every call passes through
-the guard, it also detects the first call to an idle node, which a loop does not poll until that happens.
+Hot-path methods test and set `is_closed` directly, and the others use `check` and `with guard:`. Since every call
+passes through the guard, it also detects the first call to an idle node, which a loop does not poll until that happens.
 """
 
 from __future__ import annotations
@@ -49,6 +49,11 @@ class Guard:
             self.is_closed = False
         else:
             self.fail(error)
+
+    def check(self) -> None:
+        """Admit a call, and wake the node if it is idle. Raises NodeFailedError, or MisuseError inside another call."""
+        if self.is_closed:
+            self.open()
 
     def rest(self, waker: Waker) -> None:
         """Mark the node as idle, and notify `waker` on the next call."""

@@ -113,8 +113,8 @@ class RawNode:
         else:
             import_state(self._raft, state)
 
-    # Methods that run for each message or Ready inline the guard instead of using `with self._guard`. That saves
-    # the calls of `__enter__` and `__exit__` on the hot path.
+    # Methods that run for each message or Ready inline `Guard.check` and `with self._guard`, which saves their calls
+    # on the hot path.
 
     # -- the Ready loop
 
@@ -399,8 +399,7 @@ class RawNode:
         else:
             check_change(change)
             entry = Entry(ENTRY_CONF_CHANGE_V2, data=encode_conf_change_v2(change))
-        if self._guard.is_closed:
-            self._guard.open()
+        self._guard.check()
         self._propose(entry)
         if change is not None and _names_no_node(change):
             with self._guard:
@@ -452,8 +451,7 @@ class RawNode:
             ```
         """
         asked = ConfChangeV2() if change is None else check_change(change)
-        if self._guard.is_closed:
-            self._guard.open()
+        self._guard.check()
         r = self._raft
         r.changes_applied += 1
         if r.applied_config is not None:
@@ -511,8 +509,6 @@ class RawNode:
         Returns:
             None if the election has started, or else the reason why it has not.
         """
-        if self._guard.is_closed:
-            self._guard.open()
         with self._guard:
             refusal = election.hup(self._raft, False)
         return refusal
@@ -539,8 +535,7 @@ class RawNode:
             ```
         """
         check_id(target)
-        if self._guard.is_closed:
-            self._guard.open()
+        self._guard.check()
         if not 0 < target <= MAX_INTEGER:
             return TransferRefusal.UNKNOWN
         with self._guard:
@@ -553,8 +548,7 @@ class RawNode:
 
         Raises MisuseError with lease-based reads: they are only correct if followers refuse to vote for a time.
         """
-        if self._guard.is_closed:
-            self._guard.open()
+        self._guard.check()
         r = self._raft
         if r.lease_based:
             raise MisuseError("forget_leader() would break the leases that ReadOnlyLeaseBased relies on")
@@ -568,8 +562,7 @@ class RawNode:
         confirmation from a majority, until a majority has answered a heartbeat sent after this call. The call does
         nothing if this node is not the leader, or if `Config.bounded_lease` is off.
         """
-        if self._guard.is_closed:
-            self._guard.open()
+        self._guard.check()
         self._raft.lease.give_up()
 
     # -- reports from the transport
@@ -581,8 +574,7 @@ class RawNode:
             id: The id of the node that the message was addressed to.
         """
         check_id(id)
-        if self._guard.is_closed:
-            self._guard.open()
+        self._guard.check()
         r = self._raft
         progress = r.tracker.find(id) if 0 < id <= MAX_INTEGER else None
         if r.role is LEADER and progress is not None:
@@ -609,8 +601,7 @@ class RawNode:
         check_id(id)
         if not isinstance(status, SnapshotStatus):
             raise TypeError(f"status is {status!r}; expected a SnapshotStatus")
-        if self._guard.is_closed:
-            self._guard.open()
+        self._guard.check()
         r = self._raft
         progress = r.tracker.find(id) if 0 < id <= MAX_INTEGER else None
         if r.role is LEADER and progress is not None:
@@ -640,8 +631,7 @@ class RawNode:
                 node.bootstrap([Peer(1), Peer(2), Peer(3)])
             ```
         """
-        if self._guard.is_closed:
-            self._guard.open()
+        self._guard.check()
         peers = list(peers)
         check_bootstrap(self._raft, peers)
         with self._guard:
@@ -724,8 +714,7 @@ class RawNode:
 
     def export_state(self) -> CoreState:
         """Return a copy of the node's complete state, for `from_state`."""
-        if self._guard.is_closed:
-            self._guard.open()
+        self._guard.check()
         return export_state(self._raft, self._builder)
 
     @classmethod
