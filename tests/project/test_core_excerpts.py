@@ -7,9 +7,9 @@ from threading import Event
 import pytest
 from code_blocks import code_of
 
-from pyraft import NO_LIMIT, Config, Peer, RawNode
+from pyraft import Config, Peer, RawNode, Ready
 from pyraft.io import SqliteStorage
-from raftpb import ConfChange, ConfChangeType, EntryType, decode_change
+from raftpb import EntryType, Snapshot, decode_change
 
 
 def run_block(page, title, **given):
@@ -17,10 +17,9 @@ def run_block(page, title, **given):
     return given
 
 
-def settle(node, storage, before_save=lambda ready: None):
+def settle(node, storage):
     while node.has_ready():
         ready = node.ready()
-        before_save(ready)
         storage.save(ready)
         for entry in ready.committed_entries:
             if entry.type != EntryType.EntryNormal:
@@ -36,8 +35,8 @@ def storage(tmp_path):
 
 @pytest.fixture
 def node(storage):
-    """A leader whose snapshot is due, and which applies its entries in small pages."""
-    node = RawNode(Config(id=1, storage=storage, max_committed_size_per_ready=4096))
+    """A leader whose snapshot is due."""
+    node = RawNode(Config(id=1, storage=storage))
     node.bootstrap([Peer(1)])
     settle(node, storage)
     node.campaign()
@@ -72,17 +71,57 @@ def test_snapshot_made_in_a_thread_excludes_later_writes(node, storage):
     assert names["restore"](storage.snapshot()) == expected
 
 
-def test_documented_code_detects_a_committed_conf_change_beyond_a_readys_batch_of_committed_entries(node, storage):
-    names = run_block("docs/ready.md", "commits_change.py", NO_LIMIT=NO_LIMIT, EntryType=EntryType)
-    pages = []
+class Member:
+    """A node that replicates a dict with the first blocks of both pages."""
 
-    def before_save(ready):
-        if names["commits_change"](storage, ready):
-            pages.append([entry.type for entry in ready.committed_entries])
+    def __init__(self, id):
+        code = code_of("docs/ready.md", "four_steps.py")
+        self.names = {"json": json}
+        exec(code.replace("node-1", f"node-{id}").replace("id=1", f"id={id}"), self.names)
+        self.node, self.storage = self.names["node"], self.names["storage"]
+        self.state = run_block("docs/snapshots.md", "Before the loop", **self.names)["state"]
 
-    node.propose(b"committed alone")
-    settle(node, storage, before_save)
-    node.propose(bytes(5000))
-    node.propose_conf_change(ConfChange(type=ConfChangeType.ConfChangeAddLearnerNode, node_id=2))
-    settle(node, storage, before_save)
-    assert pages == [[EntryType.EntryNormal]]
+    def restore(self, data):
+        self.state = json.loads(data)
+
+    def apply(self, data):
+        self.state.update(json.loads(data))
+
+
+def test_documented_loop_restores_a_snapshot_from_the_leader_and_at_a_restart(tmp_path, monkeypatch):
+    def send(messages):
+        for message in messages:
+            if message.to in members:
+                members[message.to].node.step(message)
+
+    def handle_readies():
+        while busy := [one for one in members.values() if one.node.has_ready()]:
+            for one in busy:
+                one.names["handle"](one.node.ready(), send, one)
+
+    monkeypatch.chdir(tmp_path)
+    members = {id: Member(id) for id in (1, 2)}
+    leader = members[1]
+    handle_readies()
+    leader.node.campaign()
+    handle_readies()
+    leader.node.propose(b'{"a": 1}')
+    handle_readies()
+    run_block("docs/snapshots.md", "After advance", state=leader.state, **leader.names)
+
+    members[3] = Member(3)
+    leader.node.tick()
+    handle_readies()
+    for member in members.values():
+        member.storage.close()
+    assert [member.state for member in members.values()] == [{"a": 1}] * 3
+
+    restarted = Member(3)
+    restarted.storage.close()
+    assert restarted.state == {"a": 1}
+
+
+@pytest.mark.parametrize(("snapshot", "expected"), [(None, {"old": 1}), (Snapshot(b'{"new": 2}'), {"new": 2})])
+def test_documented_code_replaces_the_whole_state_only_if_the_ready_has_a_snapshot(snapshot, expected):
+    names = run_block("docs/snapshots.md", "After saving", json=json, ready=Ready(snapshot=snapshot), state={"old": 1})
+    assert names["state"] == expected

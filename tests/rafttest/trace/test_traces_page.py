@@ -16,14 +16,25 @@ from rafttest.view.from_trace import timeline_of_trace
 PAGE = Path(__file__).parents[3] / "docs" / "traces.md"
 
 
+def test_documented_test_passes_on_the_opening_trace_and_fails_on_another_proposal(tmp_path):
+    names = {"__file__": str(tmp_path / "test_hello.py")}
+    exec(code_of(PAGE, "test_hello.py"), names)
+    trace = code_of(PAGE, "hello.txt")
+    (tmp_path / "hello.txt").write_text(trace)
+    names["test_proposal_reaches_a_follower"]()
+    (tmp_path / "hello.txt").write_text(trace.replace("propose 1 hello", "propose 1 goodbye"))
+    with pytest.raises(AssertionError, match="goodbye"):
+        names["test_proposal_reaches_a_follower"]()
+
+
 @pytest.mark.slow
 def test_documented_commands_fill_in_the_expected_output_of_a_trace(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    path = Path("catch_up.txt")
+    path = Path("hello.txt")
     path.write_text("add-nodes 1 voters=(1) index=10\n----\n\nraft-state\n----\n")
     result = run_trace(path)
     assert not result.matches()
-    assert "catch_up.txt:4: raft-state" in str(result)
+    assert "hello.txt:4: raft-state" in str(result)
     for line in code_of(PAGE, "Fill in and replay").splitlines():
         subprocess.run([sys.executable, "-m", *shlex.split(line)], check=True, timeout=60)
     assert path.read_text().endswith("1: StateFollower (Voter) Term:0 Lead:0\n")
