@@ -25,6 +25,11 @@ def cells(figures):
     return f"| {' | '.join(figures)} |"
 
 
+def core_rate(build, batch):
+    exact = 1e9 / CORE[f"n=3 batch={batch} 128 B"][build]["median"]
+    return f"{float(f'{exact:.2g}'):,.0f}"
+
+
 def core_ratio(ours, theirs, digits=1):
     """Return the mean of the core's rows, and their range."""
     ratios = [row[theirs]["median"] / row[ours]["median"] for row in CORE.values()]
@@ -36,17 +41,19 @@ def test_documented_speed_ratios_of_the_raft_core_match_the_stored_benchmark_res
     interpreted = [core_ratio("P", "go37", digits=2)]
     for figures in looped, own, interpreted:
         assert cells(figures) in PERFORMANCE
-    assert f" {own[0].split()[0]} times the rate of etcd raft v3.7.0" in README
-    assert f" {own[2].split()[0]} times that of raft-rs" in README
+
+
+@pytest.mark.parametrize("batch", [1, 64])
+@pytest.mark.parametrize(("build", "name"), [("I", "compiled"), ("P", "interpreted")])
+def test_readme_gives_each_core_rate_the_ratios_of_its_own_load(build, name, batch):
+    row = CORE[f"n=3 batch={batch} 128 B"]
+    ratios = [f"{row[theirs]['median'] / row[build]['median']:.2f}" for theirs in ("go37", "rs")]
+    assert cells([name, str(batch), core_rate(build, batch), *ratios]) in README
 
 
 def test_published_core_rates_are_the_stored_medians_rounded_to_two_digits():
-    def rates(build):
-        exact = (1e9 / CORE[f"n=3 batch={batch} 128 B"][build]["median"] for batch in (1, 64))
-        return [f"{float(f'{rate:.2g}'):,.0f}" for rate in exact]
-
-    assert [build for build in "LIP" if cells(rates(build)) not in PERFORMANCE] == []
-    assert [rate for rate in rates("I") + rates("P") if f" {rate}" not in README] == []
+    for build in "LIP":
+        assert cells(core_rate(build, batch) for batch in (1, 64)) in PERFORMANCE
 
 
 def test_documented_variation_between_core_benchmark_runs_equals_the_largest_in_the_stored_results():
