@@ -1,7 +1,32 @@
 """The Raft consensus algorithm, without any I/O.
 
 Create a `RawNode`, and give it ticks, messages and proposals. It returns batches of work as `Ready` objects. Your
-program does that work, and then calls `advance()`.
+program does that work, and then calls `advance()`. This node is a cluster by itself, so it has no messages to send:
+
+```python title="one_node.py"
+from pyraft import Config, MemoryStorage, Peer, RawNode
+from raftpb import EntryType, decode_change
+
+storage = MemoryStorage()
+node = RawNode(Config(id=1, storage=storage))
+node.bootstrap([Peer(1)])
+
+for _ in range(30):
+    node.tick()  # a real program ticks on a timer
+    while node.has_ready():
+        ready = node.ready()
+        storage.append(ready.entries)
+        if ready.hard_state is not None:
+            storage.set_hard_state(ready.hard_state)
+        for entry in ready.committed_entries:
+            if entry.type is not EntryType.EntryNormal:
+                node.apply_conf_change(decode_change(entry))
+            elif entry.data:
+                print(entry.data.decode())  # hello
+        node.advance()
+        if ready.soft_state and ready.soft_state.leader == 1:
+            node.propose(b"hello")
+```
 
 This module exports the public names of `pyraft.core`. Import the other layers separately:
 

@@ -15,7 +15,7 @@ from types import CodeType
 from typing import Any
 
 import pytest
-from code_blocks import code_of
+from code_blocks import blocks_in, code_of
 from waiting import blocking_until
 
 import pyraft
@@ -155,6 +155,12 @@ def test_example_loop_prints_the_output_in_its_final_comment(
     text = code_of(file, title)
     exec(compile(text, file.name, "exec"), {})
     assert capsys.readouterr().out == text.rpartition("# ")[2]
+
+
+def test_node_in_the_docstring_of_the_package_applies_its_proposal_once(capsys):
+    (block,) = blocks_in(pyraft.__doc__)
+    exec(block.code, {})
+    assert capsys.readouterr().out == "hello\n"
 
 
 @pytest.mark.parametrize("page", ["README.md", "docs/index.md"])
