@@ -225,7 +225,7 @@ def test_resumed_watch_sees_each_retried_write_exactly_once_after_a_leader_kill(
             seen: list[bytes] = []
 
             async def watch(node: int, since: int) -> None:
-                """Collect what is written, from one node after the other, until the last key."""
+                """Collect the written keys until `last` arrives. If a node is unavailable, resume at the next one."""
                 while b"last" not in seen:
                     try:
                         async for revision, changes in at.client.watch(node, since=since):

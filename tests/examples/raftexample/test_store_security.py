@@ -210,7 +210,7 @@ def test_auth_token_is_passed_on_when_an_overview_or_leader_transfer_request_inv
     folder: Path, tmp_path: Path
 ) -> None:
     async def transfer() -> None:
-        """By way of a follower, which sends the client to the leader."""
+        """Transfer the leadership to the follower. If the client asks that node, it is sent to the leader."""
         operator, authority = token(folder, Who("operator")), folder / "certs" / "ca.pem"
         async with Client(cluster.urls(), token=operator, authority=authority) as client:
             await client.transfer(3 - cluster.nodes[1].group.leader)

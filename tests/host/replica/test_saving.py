@@ -259,7 +259,7 @@ def test_a_captured_snapshot_excludes_requests_applied_after_the_capture(tmp_pat
         state = ReplicaState(sums)
 
         def apply() -> None:
-            """What has waited is applied as soon as it may be."""
+            """Apply one request. `resume` schedules this, as if the request had waited for the capture."""
             state.index += 1
             sums.apply([Request(state.index, 1, b"a 1")])
 
