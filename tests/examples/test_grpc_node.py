@@ -4,6 +4,7 @@ import json
 import os
 import re
 import shutil
+import socket
 import subprocess
 import sys
 import threading
@@ -14,7 +15,7 @@ from pathlib import Path
 
 import pytest
 from code_blocks import ROOT, code_of
-from waiting import blocking_until
+from waiting import SECONDS, blocking_until
 
 from pyraft.processes import Child, Supervisor, free_ports
 from raftpb import Entry, Message, MessageType, encode_message
@@ -163,6 +164,16 @@ def test_leader_logs_the_reason_when_a_peer_refuses_an_oversized_frame(tmp_path)
         cluster.call(1, "put", "key", "x" * 2000)
         cluster.call(1, "add", 3, cluster.addresses[3])
         cluster.until(lambda: re.search("node 3 has not accepted a frame.*1000", cluster.output(1) + cluster.output(2)))
+
+
+def test_a_node_logs_why_its_handshake_with_a_peer_fails(tmp_path):
+    with Cluster(tmp_path, founders=2) as cluster, socket.create_server(("127.0.0.1", 0)) as peer:
+        cluster.founders[1] = f"127.0.0.1:{peer.getsockname()[1]}"
+        cluster.launch(1)
+        peer.settimeout(SECONDS)
+        peer.accept()[0].close()
+        cluster.until(lambda: re.search(r"node 2 has not accepted a frame: \w", cluster.output(1)))
+        assert cluster.addresses[1] in cluster.output(1).partition("serving at")[2]
 
 
 MALFORMED = [

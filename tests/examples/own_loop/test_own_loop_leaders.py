@@ -59,6 +59,7 @@ class Group:
 
 
 MAY_STILL_HAPPEN = (True,)
+HAS_NO_EFFECT = (False,)
 
 
 @pytest.fixture
@@ -101,6 +102,28 @@ def test_write_without_a_request_id_fails_on_leader_change_and_is_not_retried(pl
         assert seconds < 3
         await asyncio.sleep(10)
         assert (await group.timed(follower, lambda node: node.get(b"key")))[1] is None
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("size", [2, 3, 5])
+def test_first_write_after_the_removal_of_the_leader_waits_for_the_election(play, size):
+    async def scenario(group):
+        leader, follower = group.leader, group.followers[0]
+        for request in (lambda node: node.remove_member(leader), lambda node: node.put(b"key", b"value")):
+            assert (await group.timed(follower, request))[1] is None
+        assert group.node(follower).store.values == {b"key": b"value"}
+
+    play(scenario, size=size)
+
+
+@pytest.mark.parametrize("request_id", [b"", b"id"])
+def test_write_is_known_to_have_no_effect_if_a_removed_leader_gets_no_successor(play, request_id):
+    async def scenario(group):
+        leader, (follower, other) = group.leader, group.followers
+        await group.timed(follower, lambda node: node.remove_member(leader))
+        group.kill(other)
+        assert (await group.timed(follower, lambda node: node.put(b"key", b"value", request_id)))[1] == HAS_NO_EFFECT
 
     play(scenario)
 

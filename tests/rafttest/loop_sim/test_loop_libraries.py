@@ -113,6 +113,44 @@ def test_synchronous_fastapi_handler_is_reported_as_unsupported_with_its_line():
     assert "`async def`" in violation.detail
 
 
+USES_GRPC = """
+import grpc
+from loop_programs import Tutorial
+from rafttest.loop_sim import run
+
+class UsesGrpc(Tutorial):
+    def create_node(self, place, storage):
+        getattr(grpc.aio, name)(*arguments)
+
+for name, *arguments in (
+    ["server"], ["insecure_channel", "localhost:0"], ["secure_channel", "localhost:0", grpc.local_channel_credentials()]
+):
+    violation = run(1, program=UsesGrpc(), seconds=1, pages=None).violation
+    assert violation.invariant == "unsupported", violation
+    assert f"grpc.aio.{name} at uses_grpc.py:8, " in violation.detail, violation
+"""
+
+
+def test_grpc_servers_and_channels_are_reported_as_unsupported_with_their_line(tmp_path):
+    """The program has a process of its own, because grpcio can crash it."""
+    pytest.importorskip("grpc")
+    (tmp_path / "uses_grpc.py").write_text(USES_GRPC)
+    environment = os.environ | {"PYTHONPATH": os.pathsep.join(map(str, (tmp_path, HERE, HERE.parents[1])))}
+    subprocess.run([sys.executable, "-m", "uses_grpc"], env=environment, check=True)
+
+
+def test_program_may_put_its_own_stand_in_in_the_place_of_a_grpc_server(monkeypatch):
+    class WithStandIn(Tutorial):
+        def create_node(self, place, storage):
+            assert aio.server() == "a stand-in"
+            return super().create_node(place, storage)
+
+    aio = pytest.importorskip("grpc.aio")
+    monkeypatch.setattr(aio, "server", lambda: "a stand-in")
+    result = run(1, program=WithStandIn(), seconds=1, pages=None)
+    assert result, str(result)
+
+
 class RocksReplica(TUTORIAL.Replica):
     """Keeps a copy of the state in RocksDB, which the simulator compares."""
 

@@ -1,0 +1,209 @@
+"""`examples/grpc_node.py` with slow disks and bad links. A stand-in for `grpc.aio` carries its calls."""
+
+import asyncio
+import json
+import logging
+from contextlib import asynccontextmanager
+from functools import partial
+from random import Random
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
+
+import pytest
+from virtual_time import run
+from waiting import until
+
+from pyraft import Config
+from pyraft.io import SqliteStorage
+
+grpc = pytest.importorskip("grpc")
+Status = grpc.StatusCode
+pytestmark = pytest.mark.slow
+
+ADDRESSES = {id: f"127.0.0.1:710{id}" for id in (1, 2, 3)}
+
+
+async def abort(status, reason):
+    raise grpc.aio.AioRpcError(status, None, None, reason)
+
+
+class Group:
+    def __init__(self, caplog):
+        self.caplog, self.servers, self.refusals = caplog, {}, {}
+        self.sync_seconds, self.bytes_per_second, self.is_in_thread = 0, 1e9, False
+
+    def server(self, handlers, options):
+        def add_secure_port(address, credentials):
+            self.servers[address] = handlers[0], asyncio.Lock()
+
+        self.server_options = dict(options)
+        return AsyncMock(add_secure_port=add_secure_port)
+
+    def secure_channel(self, address, credentials, options):
+        self.channel_options = dict(options)
+        return SimpleNamespace(unary_unary=lambda method: partial(self.carry, address, method))
+
+    async def carry(self, address, method, frame, metadata, timeout):
+        seconds = 0.001 + len(frame) / self.bytes_per_second
+        await asyncio.sleep(min(seconds, timeout))
+        if seconds > timeout:
+            await abort(Status.DEADLINE_EXCEEDED, "too slow")
+        if address in self.refusals:
+            await abort(Status.UNAVAILABLE, self.refusals[address])
+        return await self.admit(address, method, frame, metadata)
+
+    async def admit(self, address, method, data, metadata=()):
+        """Let calls in one at a time, with a turn of the event loop between them, as `grpc.aio` does."""
+        handler, entrance = self.servers[address]
+        async with entrance:
+            await asyncio.sleep(0)
+        context = SimpleNamespace(abort=abort, invocation_metadata=lambda: metadata)
+        return await handler.service(SimpleNamespace(method=method)).unary_unary(data, context)
+
+    async def call(self, id, *request):
+        """Return the answer of one attempt, or the status of its failure."""
+        try:
+            return json.loads(await self.admit(ADDRESSES[id], "/example.Dict/Call", json.dumps(request).encode()))
+        except grpc.RpcError as error:
+            return error.code()
+
+    def logged(self, beginning):
+        return [text.removeprefix(beginning) for text in self.caplog.messages if text.startswith(beginning)]
+
+    def has_kept_its_leader(self):
+        return self.logged("the leader is ") == [str(self.leader)] * 3
+
+    @asynccontextmanager
+    async def running(self):
+        from examples.grpc_node import serve
+
+        async with asyncio.TaskGroup() as tasks:
+            nodes = [tasks.create_task(serve(id, at, [*ADDRESSES.values()], True)) for id, at in ADDRESSES.items()]
+            await until(lambda: len(self.logged("the leader is ")) == 3, seconds=10)
+            self.leader = int(self.logged("the leader is ")[0])
+            self.follower = self.leader % 3 + 1
+            assert await self.call(self.follower, "put", "key", "first") is None
+            yield
+            for handler, _ in self.servers.values():
+                call = handler.service(SimpleNamespace(method="/example.Dict/Call")).unary_unary
+                assert not call.__self__.requests, "a node remembers a request that has ended"
+            for node in nodes:
+                node.cancel()
+
+
+@pytest.fixture
+def play(monkeypatch, caplog):
+    group = Group(caplog)
+
+    class SlowStorage(SqliteStorage):
+        def __init__(self, path, **options):
+            super().__init__(":memory:")
+
+        def save(self, write):
+            super().save(write)
+            loop, seconds = asyncio.get_running_loop(), group.sync_seconds * write.must_sync
+            if group.is_in_thread:
+                loop.thread_seconds = seconds
+            else:
+                loop.hold_up(seconds)
+
+    def to_thread(*job):
+        group.is_in_thread = True
+        result = asyncio.get_running_loop().run_in_executor(None, *job)  # The virtual loop runs the job at once.
+        group.is_in_thread = False
+        return result
+
+    async def start_and_play(scenario):
+        async with group.running():
+            await scenario(group)
+
+    caplog.set_level(logging.INFO, "examples.grpc_node")
+    monkeypatch.setattr("examples.grpc_node.SqliteStorage", SlowStorage)
+    monkeypatch.setattr("pyraft.Config", partial(Config, random=Random(1)))
+    monkeypatch.setattr(asyncio, "to_thread", to_thread)
+    monkeypatch.setattr(grpc.aio, "server", group.server)
+    monkeypatch.setattr(grpc.aio, "secure_channel", group.secure_channel)
+    return lambda scenario: run(start_and_play(scenario))
+
+
+@pytest.mark.parametrize("role", ["leader", "follower"])
+def test_a_burst_of_writes_succeeds_on_a_slow_disk(play, role):
+    async def scenario(group):
+        group.sync_seconds = 0.05
+        writes = [group.call(getattr(group, role), "put", str(key), "") for key in range(250)]
+        assert set(await asyncio.gather(*writes)) == {None}
+        assert group.has_kept_its_leader()
+
+    play(scenario)
+
+
+def test_the_leader_survives_syncs_that_take_most_of_an_election_timeout(play):
+    async def scenario(group):
+        group.sync_seconds = 0.7
+        assert {await group.call(group.leader, "put", "key", "") for _ in range(10)} == {None}
+        assert group.has_kept_its_leader()
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("role", ["leader", "follower"])
+def test_reads_overtake_an_entry_on_a_narrow_link_and_the_entry_still_arrives(play, role):
+    """The entry takes ten seconds for each hop. A read needs a round of heartbeats."""
+
+    async def scenario(group):
+        group.bytes_per_second, value = 10_000, "x" * 100_000
+        write = asyncio.create_task(group.call(getattr(group, role), "put", "key", value))
+        await asyncio.sleep(1)
+        assert await group.call(group.follower, "get", "key") == "first"
+        assert await write is Status.DEADLINE_EXCEEDED
+        await asyncio.sleep(20)
+        assert await group.call(group.follower, "get", "key") == value
+        assert group.has_kept_its_leader()
+
+    play(scenario)
+
+
+def test_only_channels_ask_grpc_to_replace_a_silent_connection(play):
+    """A server's pings would drop a paused client, and a shorter `ping_timeout_ms` would break off a slow snapshot."""
+
+    def pings(options):
+        return {name for name, ms in options.items() if ("keepalive" in name or "ping" in name) and ms < 60_000}
+
+    async def scenario(group):
+        assert pings(group.channel_options) == {"grpc.keepalive_time_ms", "grpc.keepalive_timeout_ms"}
+        assert not pings(group.server_options)
+
+    play(scenario)
+
+
+def test_a_node_logs_its_address_and_each_new_reason_for_losing_frames(play):
+    async def scenario(group):
+        for reason in ("is down", "bad certificate", None, "bad certificate"):
+            group.refusals = {ADDRESSES[group.follower]: reason} if reason else {}
+            await asyncio.sleep(0.4)
+        reasons = group.logged(f"node {group.follower} has not accepted a frame: ")
+        assert reasons == ["is down", "bad certificate", "bad certificate"]
+        assert group.logged("serving at ") == [*ADDRESSES.values()]
+
+    play(scenario)
+
+
+def test_a_failed_write_stops_the_node(play, monkeypatch):
+    def fail(storage, write):
+        raise OSError("the disk has failed")
+
+    async def scenario(group):
+        monkeypatch.setattr("examples.grpc_node.SqliteStorage.save", fail)
+        await group.call(group.leader, "put", "key", "")
+
+    with pytest.raises(ExceptionGroup) as failure:
+        play(scenario)
+    assert failure.group_contains(OSError, match="the disk has failed")
+
+
+def test_a_second_pending_add_is_aborted(play):
+    async def scenario(group):
+        adds = [group.call(group.leader, "add", 1, ADDRESSES[1]) for _ in range(2)]
+        assert await asyncio.gather(*adds) == [None, Status.ABORTED]
+
+    play(scenario)
