@@ -23,6 +23,8 @@ COPY backup.sh ./
 
 USER 10001
 ENV PATH=/opt/env/bin:$PATH
+# The root is read-only, and a SqliteStateMachine needs temporary files.
+ENV SQLITE_TMPDIR=/data
 EXPOSE 8000 8021 9021 9121
 # One process, so no --workers. Without a shell in between, so that SIGTERM reaches it.
 CMD ["uvicorn", "shop:api", "--host", "0.0.0.0", "--port", "8000", "--timeout-graceful-shutdown", "10"]

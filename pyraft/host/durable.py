@@ -92,6 +92,14 @@ _INDEX: Final = struct.Struct("=16xI76xI")
 
 Source: sqlite.org/walformat.html, 2.1.
 """
+_SAFE_SPILLING: Final = (3, 50, 2)
+_UNSPILLED_KIB: Final = 64 << 10
+"""How far the page cache of a SQLite before _SAFE_SPILLING may grow until it spills changes into the write-ahead log.
+
+After the rollback of a savepoint or statement that has spilled, such a version can commit frames that lack checksums,
+and the next recovery discards the log from there on. Spilling stays on, so that a request may exceed the memory. The
+size is given in KiB, because SQLite takes a multiple of 256 pages for OFF.
+"""
 _PAGES: Final = 256
 """The number of pages (1 MiB) per step when the database is copied for a snapshot."""
 _SYNC_STEPS: Final = 16
@@ -397,6 +405,8 @@ class _Database:
             connection.execute("PRAGMA secure_delete=FAST")  # some builds write zeros for each freed page
             connection.execute("PRAGMA synchronous=NORMAL")
             connection.execute("PRAGMA wal_autocheckpoint=0")
+            if sqlite3.sqlite_version_info < _SAFE_SPILLING:
+                connection.execute(f"PRAGMA cache_spill=-{_UNSPILLED_KIB}")
             connection.execute(_SAVED)
             if connection.execute("SELECT 1 FROM pyraft_saved WHERE id = 2").fetchone():
                 raise state_error(path, "has requests without their index: the application has committed them itself")

@@ -82,6 +82,8 @@ _ENDED: Final = (
     "the clause of a table with INSERT OR ABORT"
 )
 
+_NO_TEMPORARY_FILES: Final = "SQLite needs temporary files: mount a writable /tmp, or set SQLITE_TMPDIR to a directory"
+
 _UNDONE: Final = (
     "a request has changed {}. That is undone at its end, so that each request finds the connection the same on every "
     "node: make settings in set_up_connection, and keep data in ordinary tables"
@@ -358,11 +360,14 @@ class StateConnection(sqlite3.Connection):
 
         During a request, fail the state if the error is local to this node or has ended the transaction.
         """
-        code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR) & 0xFF
+        extended_code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR)
+        code = extended_code & 0xFF
         if self._is_applying and not self._problem:
             if code == sqlite3.SQLITE_LOCKED:
                 if verb != "PRAGMA" and not any(map(self._is_own_cursor, self.cursors)):
                     self._problem = f"a request has failed on this node alone: {error!r}; a blob or cursor is open"
+            elif extended_code == sqlite3.SQLITE_IOERR_GETTEMPPATH:
+                self._problem = f"a request has failed on this node alone: {error!r}; {_NO_TEMPORARY_FILES}"
             elif isinstance(error, MemoryError) or code not in _SAME_EVERYWHERE:
                 self._problem = f"a request has failed on this node alone: {error!r}; check the disk and its space"
             elif not self.in_transaction:

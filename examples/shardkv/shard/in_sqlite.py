@@ -31,6 +31,7 @@ class SqliteDatabase(_Rows, SqliteStateMachine):
 
     schema = """
         PRAGMA cache_size = -8192;
+        PRAGMA cache_spill = 1; -- Stay within cache_size. That is safe on any SQLite, as a shard never rolls back.
         PRAGMA secure_delete = FAST;
         CREATE TABLE IF NOT EXISTS rows (key BLOB PRIMARY KEY, value BLOB NOT NULL);
     """

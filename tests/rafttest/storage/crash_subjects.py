@@ -1,6 +1,7 @@
 """All that a host keeps on disk, in the form that `check_crashes` opens: its logs, and its durable state machines."""
 
 import json
+from contextlib import ExitStack, closing
 from dataclasses import asdict, replace
 from importlib.util import find_spec
 from types import SimpleNamespace
@@ -77,9 +78,25 @@ class LogInMachine(OneFileLog):
 
 
 class SqliteLines(SqliteStateMachine):
-    schema = "CREATE TABLE IF NOT EXISTS lines (number INTEGER PRIMARY KEY, line BLOB)"
+    """Some requests first roll back more than the cache holds. A capture keeps checkpoints from hiding the damage."""
+
+    schema = "PRAGMA cache_size=5; CREATE TABLE IF NOT EXISTS lines (number INTEGER PRIMARY KEY, line BLOB)"
+
+    def __init__(self, directory):
+        self._captures = ExitStack()
+        super().__init__(directory)
+
+    def close(self):
+        self._captures.close()
+        super().close()
 
     def apply_request(self, connection, request):
+        if request.index % 4 == 2:
+            self._captures.enter_context(closing(self.capture()))
+            for number in range(-20, 0):
+                connection.execute("INSERT INTO lines VALUES (?, ?)", (number, b"a" * 3500))
+            connection.execute("UPDATE lines SET line = ? WHERE number < -6", (b"b" * 3500,))  # spills them again
+            connection.rollback()
         connection.execute("INSERT INTO lines VALUES (?, ?)", (request.index, request.data))
         return b""
 
@@ -87,6 +104,7 @@ class SqliteLines(SqliteStateMachine):
         return [line for (line,) in self.connection.execute("SELECT line FROM lines ORDER BY number")]
 
     def replace_lines(self, reader, lines):
+        self._captures.close()
         self.rebuild(reader, lambda new: new.executemany("INSERT INTO lines VALUES (?, ?)", enumerate(lines, 1)))
 
 
