@@ -741,7 +741,8 @@ class Group:
         """Transfer the leadership to another voter. If that voter is still catching up, wait for it first.
 
         Args:
-            to: The id of the new leader. On the current leader, 0 selects the voter with the longest log.
+            to: The id of the new leader. On the current leader, 0 selects a voter: if possible a healthy one, and
+                among those the one with the longest log.
             seconds: The timeout.
 
         Returns:
@@ -761,7 +762,7 @@ class Group:
         self._check_serving()
         if not self.leader:
             self._requests.note_refused_caller()
-        return await self.driver.transfers.transfer(to, seconds)
+        return await self.driver.transfers.transfer(to, seconds, self.why_unfit)
 
     async def campaign(self, *, seconds: float = 5.0) -> int:
         """Start an election on this node immediately, and wait until a leader is known.

@@ -333,6 +333,7 @@ class Driver(Duties):
         """React to a change in the membership or in the values that a member announces."""
         self.elections.note_announcements()
         self.requests.note_announcements()
+        self.leadership.changed.set()  # `Transfers.transfer` waits until its target announces that it has caught up
 
     def _announce_own(self, name: str, level: int) -> None:
         self.sender.announce_own(name, level)

@@ -22,7 +22,7 @@ class Leadership:
         """True if a leader has been known since the group was opened."""
         self.term = term
         self.changed = Flag()
-        """Set on each leader change and on each tick. Clear it before waiting."""
+        """Set on each leader change, each announcement and each tick. Clear it before waiting."""
         self.events: Counter[str] = Counter()
         """How often each method of the listener was called."""
         self._node = node

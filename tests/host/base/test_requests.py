@@ -56,7 +56,7 @@ class Process:
     """An outbox and what it has sent."""
 
     def __init__(self, options: GroupOptions | None = None, *, is_registered: bool = True) -> None:
-        self.outbox = Outbox(1, 77, options or GroupOptions(), timeout_ticks=50, latencies=Latencies())
+        self.outbox = Outbox(1, 77, options or GroupOptions(), 50, 0.1, Latencies())
         if is_registered:
             self.outbox.take_registration(77, 5)
 
@@ -289,10 +289,13 @@ def test_outbox_drops_cancelled_requests_on_reply_or_failure_without_an_error() 
 
 
 def test_overloaded_outbox_refuses_proposals_but_accepts_a_membership_change() -> None:
-    outbox = Outbox(1, 1, GroupOptions(), 50, Latencies())
-    outbox.limit(1, "the group is overloaded")
-    outbox.add_and_forget(b"first")
-    with pytest.raises(NotServedError, match="overloaded"):
-        outbox.add_and_forget(b"second")
-    outbox.add_and_forget(b"goal", Kind.SET_GOAL)
-    assert len(outbox) == 2
+    async def scenario() -> None:
+        outbox = Outbox(1, 1, GroupOptions(), 50, 0.1, Latencies())
+        outbox.limit(1, "the group is overloaded")
+        outbox.add_and_forget(b"first")
+        with pytest.raises(NotServedError, match="overloaded"):
+            outbox.add_and_forget(b"second")
+        outbox.add_and_forget(b"goal", Kind.SET_GOAL)
+        assert len(outbox) == 2
+
+    run(scenario())

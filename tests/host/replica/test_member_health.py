@@ -88,9 +88,6 @@ def test_a_leader_transfer_waits_for_its_target_to_catch_up_while_writes_continu
         await asyncio.sleep(0.2)
         await asyncio.wait_for(hosts.propose(1), 0.1)
         assert not transfer.done()
-        while not transfer.done():
-            await asyncio.sleep(0.1)
-            await hosts.propose(1)
         assert await transfer == 3
 
     play(scenario)

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from enum import IntEnum, auto
@@ -163,11 +163,11 @@ class Transfers:
 
     # -- transfers that are decided within this group
 
-    async def transfer(self, to: int, seconds: float | None) -> int:
+    async def transfer(self, to: int, seconds: float | None, why_unfit: Callable[[int], str]) -> int:
         """Transfer leadership to node `to` (0: the best voter) and return its id. Implements `Group.transfer`."""
         replica, began = self._replica, self._clock()
         leadership, until = replica.leadership, replica.life.until
-        target = to or await self._find_other_voter(seconds)
+        target = to or await self._find_other_voter(seconds, why_unfit)
         if target is None:
             raise ChangeRefusedError("no other voter that answers is known here")
         if target == leadership.leader:
@@ -178,7 +178,7 @@ class Transfers:
             reason = f"node {target} has not caught up, and would keep the group from serving"
             left = self._seconds_left(seconds, began)
             await until(lambda: not replica.is_behind(target), leadership.changed, left, reason, may_still_happen=False)
-            return await self.transfer(target, self._seconds_left(seconds, began))
+            return await self.transfer(target, self._seconds_left(seconds, began), why_unfit)
         if refusal := self._ask_core(_Attempt(Reason.ASKED, target, began)):
             raise ChangeRefusedError(refusal)
         reason = f"node {target} does not lead yet; it may not answer, or lag behind"
@@ -188,10 +188,11 @@ class Transfers:
     def _seconds_left(self, seconds: float | None, began: float) -> float | None:
         return None if seconds is None else seconds - (self._clock() - began)
 
-    async def _find_other_voter(self, seconds: float | None) -> int | None:
+    async def _find_other_voter(self, seconds: float | None, why_unfit: Callable[[int], str]) -> int | None:
         """Return the best other voter. A leader waits for one to answer, for half an election timeout at most.
 
         A new term and each quorum check clear `recent_active` of all followers, until they answer the next heartbeat.
+        A quiesced group has neither, so a dead voter stays active there, and only `why_unfit` tells it from the others.
         """
         replica = self._replica
 
@@ -204,7 +205,8 @@ class Transfers:
             with suppress(NotServedError):
                 await replica.life.until(is_decided, replica.leadership.changed, limit, "")
             replica.life.check_open()
-        return self._best_other_voter()
+        unfit = {id for id in replica.state.members.voters if why_unfit(id)}
+        return self._best_other_voter(without=unfit) or self._best_other_voter()
 
     def on_ticks(self, ticks: int, is_blocked: bool, saves_for_member: bool) -> None:
         """Advance by `ticks`: repeat a long attempt, and hand over if this leader is removed, slow or stalled.
@@ -258,9 +260,9 @@ class Transfers:
             text = "group %s: entries have waited %.1f s or more to be applied; node %d keeps up, and is to lead"
             logger.warning(text, replica.name, self._stall.limit_ticks * replica.tick_seconds, target)
 
-    def _best_other_voter(self) -> int | None:
+    def _best_other_voter(self, without: Collection[int] = ()) -> int | None:
         replica, progress = self._replica, self.core_status().progress
-        others = progress.keys() - {replica.id}
+        others = progress.keys() - {replica.id, *without}
         healthy = [id for id in others if not replica.is_behind(id)]
         staying = [id for id in healthy if not replica.host_announces(id, DRAINING)]
         return best_voter(staying, progress) or best_voter(healthy, progress) or best_voter(others, progress)

@@ -37,14 +37,16 @@ class Pending(Generic[W]):
     """A pending request.
 
     `is_sent` is true once a copy may be in some node's log. `entry` is the sequence number of the proposal that carried
-    the last copy. `deadline` is the tick at which the request times out; 0 means never.
+    the last copy. `deadline` is the tick at which the request times out; 0 means never. After a stall of the loop,
+    that tick can come at once, so the loop's clock must also have reached `not_before`.
     """
 
-    __slots__ = ("began", "deadline", "done", "entry", "is_sent", "item")
+    __slots__ = ("began", "deadline", "done", "entry", "is_sent", "item", "not_before")
 
-    def __init__(self, item: Item, done: W, deadline: int = 0) -> None:
+    def __init__(self, item: Item, done: W, deadline: int = 0, not_before: float = 0.0) -> None:
         self.began = now()
         self.deadline = deadline
+        self.not_before = not_before
         self.item = item
         self.done = done
         self.is_sent = False
@@ -104,7 +106,15 @@ class _Place:
 class Outbox:
     """The requests of this process that are not answered yet."""
 
-    def __init__(self, node: int, nonce: int, options: GroupOptions, timeout_ticks: int, latencies: Latencies) -> None:
+    def __init__(
+        self,
+        node: int,
+        nonce: int,
+        options: GroupOptions,
+        timeout_ticks: int,
+        tick_seconds: float,
+        latencies: Latencies,
+    ) -> None:
         """Set up the outbox. Requests time out after `timeout_ticks`, and their latency is recorded in `latencies`."""
         self.nonce = nonce
         """A number that uniquely identifies this process."""
@@ -128,8 +138,12 @@ class Outbox:
         self._waiting: dict[int, Pending[Any]] = {}
         """All pending requests by number, in ascending order of both number and deadline."""
         self._unsent: list[Pending[Any]] = []
-        self._create_future: Callable[[], asyncio.Future[bytes]] | None = None
+        loop = asyncio.get_running_loop()
+        self._create_future: Callable[[], asyncio.Future[bytes]] = loop.create_future
+        self._loop_time: Callable[[], float] = loop.time
         self._timeout_ticks = timeout_ticks
+        self._shortest_timeout = (timeout_ticks - 1) * tick_seconds
+        """The seconds that punctual ticks leave to a request that is made just before one of them."""
         self._latencies = latencies
         self._clock = 0
         self._bytes = 0
@@ -196,8 +210,6 @@ class Outbox:
 
         With `follows`, it is applied only after the previously added request.
         """
-        if self._create_future is None:  # cached, since getting the loop costs a system call
-            self._create_future = asyncio.get_running_loop().create_future
         return self.add_for(self._create_future(), data, kind, term, client, follows=follows)
 
     def add_all(self, requests: list[bytes], term: int) -> Series:
@@ -227,7 +239,8 @@ class Outbox:
         if is_full and self._waiting:
             self.has_refused = True
             raise NotServedError(self.overload or "too many requests are waiting here", may_still_happen=False)
-        pending = Pending(Item(self._next, data, kind, term, client, follows), done, self._clock + self._timeout_ticks)
+        deadline, not_before = self._clock + self._timeout_ticks, self._loop_time() + self._shortest_timeout
+        pending = Pending(Item(self._next, data, kind, term, client, follows), done, deadline, not_before)
         self._next += 1
         self._waiting[pending.item.number] = pending
         self._unsent.append(pending)
@@ -297,7 +310,7 @@ class Outbox:
         self._clock += ticks
         late = []
         for pending in self._waiting.values():
-            if pending.deadline > self._clock:
+            if pending.deadline > self._clock or pending.not_before > self._loop_time():
                 break
             if pending.deadline:
                 late.append(pending)

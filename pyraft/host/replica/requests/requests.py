@@ -33,7 +33,7 @@ class Requests:
         options = replica.options
         self.timeout_ticks = timeout_ticks = max(1, round(options.request_seconds / replica.tick_seconds))
         self.nonce = nonce
-        self.outbox = Outbox(replica.id, nonce, options, timeout_ticks, figures.writes)
+        self.outbox = Outbox(replica.id, nonce, options, timeout_ticks, replica.tick_seconds, figures.writes)
         self.reads = Reads(replica.id, nonce, options.max_reads, timeout_ticks, figures.reads)
         self.retries = Retries(replica.node, self.outbox, self.reads, options.election_ticks, replica.tick_seconds)
         self.max_bytes = options.max_request_bytes
