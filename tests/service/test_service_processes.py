@@ -213,7 +213,7 @@ def test_a_blocking_client_is_shared_by_threads_and_close_ends_its_background_th
         asyncio.run(shared.close())
         with pytest.raises(NotServedError, match="closed"):
             shop.call(Shop.items)
-        assert "pyraft client" not in [thread.name for thread in threading.enumerate()]
+        blocking_until(lambda: all(thread.name != "pyraft client" for thread in threading.enumerate()))
 
     async def main():
         async with Service(Shop, settings=settings):

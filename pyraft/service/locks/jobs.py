@@ -138,7 +138,13 @@ async def run_job(
         turn = None
         try:
             async with take_turn(locks, name, every, ttl, term=term) as turn:
-                await job(turn)
+                try:
+                    await job(turn)
+                except asyncio.CancelledError:
+                    # A lock sets `until` to 0 when it interrupts. Leftovers would keep it from raising LockLostError.
+                    if turn.lock.until == 0 and may_run():
+                        clear_leftover_cancels(this)
+                    raise
         except (Exception, asyncio.CancelledError) as error:
             if isinstance(error, asyncio.CancelledError) and this.cancelling():
                 raise

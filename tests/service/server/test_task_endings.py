@@ -97,6 +97,32 @@ async def test_a_periodic_job_keeps_its_schedule_after_a_run_fails_in_an_asyncio
     assert turns == [1, 2, 3]
 
 
+@pytest.mark.parametrize("caught_errors", [0, 1, 2])
+async def test_a_job_that_has_caught_task_group_errors_runs_again_after_losing_its_lock(
+    raft_cluster, caplog, caught_errors
+):
+    tasks = []
+
+    async def work():
+        tasks.append(asyncio.current_task())
+        for _ in range(caught_errors):
+            await catch_a_groups_error()
+        await asyncio.Future()
+
+    nodes = await raft_cluster(service_with("singleton", work), size=1)
+    await asyncio.sleep(1)
+    nodes[1].pause()
+    await asyncio.sleep(20)
+    nodes[1].resume()
+    await asyncio.sleep(20)
+    assert len(tasks) == 2
+    assert [record.exc_info[0] for record in caplog.records if "has failed" in record.message] == [LockLostError]
+
+    tasks[1].cancel()
+    await asyncio.sleep(20)
+    assert (len(tasks), tasks[1].done()) == (2, True)
+
+
 async def test_a_stopping_node_does_not_restart_a_job_whose_cleanup_fails(raft_cluster):
     starts = []
 
