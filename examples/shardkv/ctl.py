@@ -165,11 +165,14 @@ async def _status(routes: Routes, given: Namespace) -> int:
 
 async def _change(routes: Routes, given: Namespace) -> None:
     if given.command == "join":
-        await guards.check_join(routes, [_numbers(nodes) for nodes in given.groups])
+        groups = [_numbers(nodes) for nodes in given.groups]
+        await _wait_for_nodes(routes, {node for nodes in groups for node in nodes}, given.seconds)
+        await guards.check_join(routes, groups)
     elif given.command == "members":
+        await _wait_for_nodes(routes, {*_numbers(given.nodes)}, given.seconds)
         await guards.check_members(routes, given.group, _numbers(given.nodes))
     elif given.command == "replace":
-        await _wait_for_node(routes, given.new, given.seconds)
+        await _wait_for_nodes(routes, {given.new}, given.seconds, with_levels=True)
         await guards.check_replace(routes, given.old, given.new)
     done = 0
     try:
@@ -187,11 +190,13 @@ async def _change(routes: Routes, given: Namespace) -> None:
         print(f"version {found.version}; {len(found.moves)} slots are on their way")
 
 
-async def _wait_for_node(routes: Routes, node: int, seconds: float) -> None:
-    """Give a newly started node a limited time to report to the meta group. A timeout is not an error."""
-    deadline = asyncio.get_running_loop().time() + min(seconds, _PROGRESS_SECONDS)
-    while node not in (await routes.refresh()).levels and asyncio.get_running_loop().time() < deadline:
+async def _wait_for_nodes(routes: Routes, nodes: set[int], seconds: float, *, with_levels: bool = False) -> None:
+    """Give newly started nodes a limited time to report to the meta group. A timeout is not an error."""
+    now, found = asyncio.get_running_loop().time, routes.map
+    deadline = now() + min(seconds, _PROGRESS_SECONDS)
+    while nodes.difference(found.levels if with_levels else found.nodes) and now() < deadline:
         await asyncio.sleep(_LOOK_SECONDS)
+        found = await routes.refresh()
 
 
 async def _wait_until_replaced(routes: Routes, node: int) -> None:

@@ -55,7 +55,6 @@ class Shards(Deployment):
     async def begin(self, size, *groups):
         self.plan({"all": range(1, size + 1)})
         await self.start(*self.nodes)
-        await asyncio.sleep(8)
         await self.ctl("join", *groups)
         await self.ctl("wait")
         assert await self.count() == {1}

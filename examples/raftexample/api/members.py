@@ -55,7 +55,7 @@ class MembersApi:
     async def transfer(self, asked: Asked) -> web.Response:
         """Transfer leadership to the voter in `to`, or by default to the most up-to-date voter."""
         to = asked.number("to", 0) or 0
-        if not to:
+        if not to or not self._group.leader:  # without a leader, the read answers 503, so the client asks again
             await self._group.read(forward=False)  # redirects to the leader, which alone knows the best target
         logger.info(
             "%s at %s asks that %s leads", asked.caller, asked.request.remote, f"node {to}" if to else "another node"

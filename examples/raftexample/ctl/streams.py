@@ -7,7 +7,7 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from typing import Final
+from typing import Final, cast
 
 from ..client import RefusedError
 
@@ -20,14 +20,15 @@ def read_input() -> bytes:
     """Return the standard input. Raises RefusedError if it is closed or too large."""
     if sys.stdin is None:
         raise RefusedError("the standard input is closed")
-    data = bytearray()
+    stream, data, block = cast(io.BufferedIOBase, sys.stdin.buffer), bytearray(), bytearray(_BLOCK_BYTES)
     while len(data) < _REFUSED_BYTES:
-        block = sys.stdin.buffer.read(_BLOCK_BYTES)  # A read reserves all the memory that it asks for.
-        if block is None:  # A non-blocking pipe has no data yet.
+        # `read` would hide a terminal's end, which comes only once, and `read1` returns b"" for "no data yet" too.
+        count: int | None = stream.readinto1(block)
+        if count is None:  # The input is non-blocking.
             time.sleep(0.01)
-            continue
-        data += block
-        if not block or (len(block) < _BLOCK_BYTES and sys.stdin.isatty()):  # A terminal reports its end only once.
+        elif count:
+            data += block[:count]
+        else:
             return bytes(data)
     raise RefusedError("the standard input is too large: a node takes at most 1 MiB")
 

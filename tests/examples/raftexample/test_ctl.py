@@ -208,9 +208,24 @@ def test_ctl_stops_reading_and_refuses_its_input_at_64_mib(ctl, monkeypatch, wor
     assert (code, "input is too large" in said, sys.stdin.buffer.tell()) == (3, True, 64 << 20)
 
 
+@pytest.mark.parametrize("is_blocking", [True, False])
+def test_put_stores_all_lines_that_are_typed_at_a_terminal_before_one_ctrl_d(ctl, monkeypatch, is_blocking):
+    keyboard, terminal = os.openpty()
+    os.set_blocking(terminal, is_blocking)
+    with open(keyboard, "wb", buffering=0) as keys, open(terminal) as stdin:
+        monkeypatch.setattr(sys, "stdin", stdin)
+        keys.write(b"first\n")
+        typist = Timer(0.15, keys.write, [b"second\n\x04"])
+        typist.start()
+        code, _ = ctl("put", "typed", "-")
+        typist.join()
+    assert (code, ctl("get", "typed", "--no-newline")) == (0, (0, "first\nsecond\n"))
+    assert ctl("delete", "typed")[0] == 0
+
+
 def test_one_ctrl_c_while_put_reads_stdin_exits_130_and_stores_no_key(ctl, monkeypatch):
     class Terminal(io.BytesIO):
-        def read(self, size=-1):
+        def readinto1(self, buffer):
             signal.raise_signal(signal.SIGINT)
             pytest.fail("the read goes on")
 

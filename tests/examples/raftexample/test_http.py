@@ -12,9 +12,11 @@ from collections.abc import AsyncIterator
 from contextlib import ExitStack
 from pathlib import Path
 
+import aiohttp
 import pytest
 from aiohttp.http_parser import DeflateBuffer
-from store_node import run, serving
+from store_cluster import StoreCluster
+from store_node import Client, run, serving
 from waiting import until
 
 from examples.raftexample import clients
@@ -351,6 +353,19 @@ def test_slow_uploads_do_not_block_a_put_whose_body_arrives_with_its_headers(tmp
                 await asyncio.sleep(0.01)
 
     run(scenario())
+
+
+@pytest.mark.slow
+def test_a_transfer_without_a_known_leader_gets_503_with_or_without_a_target(tmp_path: Path) -> None:
+    async def scenario(node) -> None:
+        await until(lambda: not node.group.leader)
+        async with aiohttp.ClientSession() as session:
+            for path in ("/-/transfer", "/-/transfer?to=2"):
+                assert (await Client(session, node)("POST", path))[0] == 503
+
+    with StoreCluster(tmp_path, 2) as cluster:
+        cluster.stop(2)
+        cluster.run(scenario(cluster.nodes[1]))
 
 
 @pytest.mark.slow

@@ -10,7 +10,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from test_store_on_hosts import KEYS, run, store
+from test_store_on_hosts import KEYS, newcomer, run, store
 
 from examples.shardkv import ctl, serve
 from examples.shardkv.chaos import Counted
@@ -68,6 +68,21 @@ def test_ctl_commands_edit_keys_move_slots_and_explain_bad_input(
             assert (await say("rebalance"))[1].endswith("24 slots are on their way")
             assert await say("wait") == (0, "", "")
             assert "0 of 48 slots are on their way" in (await say("status"))[1]
+
+    run(scenario())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("words", ["join 4", "members meta 1,4"])
+def test_join_and_members_wait_until_their_timeout_for_a_node_to_start(tmp_path, words):
+    async def scenario():
+        async with store(tmp_path, 1) as (nodes, routes):
+            arguments = ["--servers", nodes[1].server.address, *words.split()]
+            patient = asyncio.create_task(ctl.run(arguments))
+            assert await ctl.run(["--seconds", "0.5", *arguments]) != 0
+            assert not patient.done()
+            async with newcomer(tmp_path, nodes, routes):
+                assert await patient == 0
 
     run(scenario())
 
