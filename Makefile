@@ -30,7 +30,7 @@ help:  ## print this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
 
 # `uv sync` removes packages from .venv, but not our marks. A mark is out of date if a package that it stands for is missing.
-if_missing = $(if $(wildcard $(VENV)/lib/*/site-packages/$(1)-*.dist-info),,FORCE)
+if_missing = $(if $(wildcard $(VENV)/lib*/*/site-packages/$(1)-*.dist-info),,FORCE)
 .PHONY: FORCE
 
 # Two sizes of one environment: what the library and its examples run with, and what developers need besides.

@@ -45,9 +45,10 @@ def test_an_unknown_extended_step_is_refused_before_any_step_runs(tmp_path):
 
 @pytest.mark.skipif(not shutil.which("make"), reason="needs make")
 @pytest.mark.parametrize(("packages", "installs"), [("aiohttp pytest", 0), ("aiohttp", 1), ("", 2)])
-def test_make_reinstalls_requirements_if_packages_are_missing_from_the_venv(tmp_path, packages, installs):
+@pytest.mark.parametrize("library", ["lib", "lib64"])
+def test_make_reinstalls_requirements_if_packages_are_missing_from_the_venv(tmp_path, packages, installs, library):
     for name in ("pip", *packages.split()):
-        (tmp_path / f".venv/lib/python3.11/site-packages/{name}-1.0.dist-info").mkdir(parents=True)
+        (tmp_path / f".venv/{library}/python3.11/site-packages/{name}-1.0.dist-info").mkdir(parents=True)
     for name in ("requirements.txt", "requirements-dev.txt", "pyproject.toml", ".venv/.runs", ".venv/.ready"):
         (tmp_path / name).touch()
     done = run(tmp_path, "make", "--file", ROOT / "Makefile", "--dry-run", "test")
