@@ -28,13 +28,13 @@ class Nodes(ClusterProcesses):
         own = ["--id", id, "--port", node.port, "--data-dir", node.data, *([] if id in self.founders else ["--join"])]
         return ["-m", "examples.raftexample", "--cluster", cluster, *own, *self.options]
 
-    def run(self, version, *ids, more=()):
+    def run(self, version, *ids, more=(), **place):
         for id in ids:
             node = self.nodes[id]
             assert node.process is None
             with node.log.open("ab", buffering=0) as log:
                 log.write(f"--- {version}\n".encode())
-                node.process = start(version, [*self.arguments(id), *more], stdout=log, stderr=log)
+                node.process = start(version, [*self.arguments(id), *more], stdout=log, stderr=log, **place)
             node.paused = node.may_end = False
 
     async def end(self, how, *ids):

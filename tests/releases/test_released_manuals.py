@@ -24,7 +24,7 @@ from manuals import (
     pages_of,
     text_of,
 )
-from released_code import RELEASES, V0_4, V0_5, V0_6, cases_since, since, source_of, variant
+from released_code import RELEASES, V0_4, V0_5, V0_6, V0_11, cases_since, since, source_of, variant
 from waiting import blocking_until
 
 import pyraft.admin
@@ -62,7 +62,7 @@ def test_every_python_block_of_every_released_manual_is_run_or_checked():
         for number, block in enumerate(blocks_of(release, page))
     }
     assert [place for place, block in blocks.items() if block not in run | checked] == []
-    assert (len(blocks), len(run), len(checked)) == (960, 256, 8)
+    assert (len(blocks), len(run), len(checked)) == (1071, 259, 8)
 
 
 def test_manual_programs_import_the_pyraft_that_is_under_test(reader):
@@ -211,6 +211,16 @@ def test_released_own_loop_example_passes_its_simulation_tests(reader, release):
     """
     shutil.copytree(source_of(release) / "examples" / "own_loop", reader.folder / "my_store")
     assert " passed " in reader.run("-m", "pytest", "my_store")
+
+
+@pytest.mark.parametrize("release", cases_since(V0_11))
+def test_copy_of_a_released_grpc_node_runs_the_script_of_its_manual(reader, release):
+    pytest.importorskip("grpc")
+    shutil.copy(source_of(release) / "examples" / "grpc_node.py", reader.folder)
+    (script,) = (block for block in fences_of(release, "docs/transport.md") if block.title == "three_nodes.sh")
+    reader.save_block(script)
+    done = reader.shell("bash three_nodes.sh")
+    assert (done.returncode, done.stdout) == (0, "green\n")
 
 
 @pytest.mark.parametrize("release", cases_since(V0_6))
