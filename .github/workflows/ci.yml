@@ -18,7 +18,7 @@ jobs:
       - uses: actions/checkout@v6
         with:
           fetch-depth: 0 # the releases, and the baseline of the instruction counts
-      - run: sudo apt-get update && sudo apt-get install --yes --no-install-recommends valgrind libc6-dbg wine wine64
+      - run: sudo apt-get update && sudo apt-get install --yes --no-install-recommends valgrind libc6-dbg
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11"

@@ -28,6 +28,7 @@ jobs:
       - run: sudo apt-get update && sudo apt-get install --yes --no-install-recommends wine wine64
       - uses: mamba-org/setup-micromamba@v2
       - run: .ci/run
+      - run: .ci/windows
       - uses: actions/upload-pages-artifact@v5
         with:
           path: build/site
