@@ -1,6 +1,7 @@
 """`must_sync` for the commit of a membership change: a loop that obeys the flag survives a power failure."""
 
 import asyncio
+import copy
 import dataclasses
 from contextlib import suppress
 
@@ -84,11 +85,27 @@ def test_a_node_from_an_exported_state_syncs_the_commit_of_its_changes():
     assert commits_that_need_sync(Host(node.config, node.raw.export_state())) == [4]
 
 
-def test_a_core_state_needs_only_the_fields_of_0_11():
-    state = host().raw.export_state()
+def fields_of_0_11(state):
     values = {field.name: getattr(state, field.name) for field in dataclasses.fields(state)}
     del values["uncommitted_changes"]
-    assert CoreState(**values) == state
+    return values
+
+
+def test_a_core_state_needs_only_the_fields_of_0_11():
+    state = host().raw.export_state()
+    assert CoreState(**fields_of_0_11(state)) == state
+
+
+@pytest.mark.parametrize("was_compiled", [False, True])
+def test_a_core_state_loads_from_the_pickle_of_either_build_of_0_11(was_compiled):
+    state = host().raw.export_state()
+    values = fields_of_0_11(state)
+
+    class Released:
+        def __reduce__(self):
+            return CoreState.__new__, (CoreState,), values if was_compiled else (None, values)
+
+    assert copy.copy(Released()) == state
 
 
 # A power failure

@@ -33,13 +33,14 @@ def test_a_transfer_notices_that_its_restarted_target_has_caught_up_at_any_tick_
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("ticks_before_the_write", range(GroupOptions().election_ticks))
-def test_a_transfer_without_a_target_skips_a_voter_that_died_while_the_group_was_quiesced(ticks_before_the_write):
+@pytest.mark.parametrize("ticks_before_the_write", [0, 3, 6])  # moves the leader's last quorum check
+@pytest.mark.parametrize("idle_ticks", IDLE_TICKS[-8::2])
+def test_a_transfer_without_a_target_skips_a_voter_that_died_as_the_group_quiesced(ticks_before_the_write, idle_ticks):
     async def scenario(hosts):
         await start_with_leader_1(hosts)
         await asyncio.sleep(ticks_before_the_write * TICK)
         await hosts.propose(1)
-        await asyncio.sleep(10)
+        await asyncio.sleep(idle_ticks * TICK)
         hosts.kill(2)
         await asyncio.sleep(10)
         assert await hosts.on(1, hosts.group(1).transfer()) == 3
