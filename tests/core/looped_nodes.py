@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 import pytest
-from harness import config_of
+from harness import change, config_of
 
 from pyraft import (
     AbortedRead,
@@ -24,7 +24,8 @@ from pyraft import (
     SoftState,
     UnavailableError,
 )
-from raftpb import ConfState, Entry, HardState, Message, MessageType, Snapshot
+from raftpb import ConfState, Entry, EntryType, HardState, Message, MessageType, Snapshot
+from raftpb.codec import encode_conf_change_v2
 from raftpb.message import SnapshotMetadata
 
 MODES = pytest.mark.parametrize("is_async", [False, True], ids=["advance", "asynchronous writes"])
@@ -148,6 +149,21 @@ class Lone:
                 MessageType.MsgApp, 1, 2, 2, self.log.term(last), last, entries, commit=min(commit, last + len(data))
             )
         )
+
+    def take(self, *messages: Message) -> None:
+        """Receive messages, and do all the work."""
+        self.driven.receive(list(messages))
+        assert self.loop.run() is False
+
+
+def snapshot_at(index: int, voters: Sequence[int] = (1, 2, 3)) -> Snapshot:
+    """A snapshot of term 2, from which an App restores the state [b"restored"]."""
+    return Snapshot(b"restored", SnapshotMetadata(ConfState(voters), index, 2))
+
+
+def change_at(index: int, text: str) -> Entry:
+    """An entry of term 2 with a membership change such as `v4 r3`."""
+    return Entry(EntryType.EntryConfChangeV2, 2, index, encode_conf_change_v2(change(text)))
 
 
 class Group:

@@ -88,3 +88,32 @@ def test_failed_node_applies_no_more_entries_while_its_peers_continue() -> None:
         group.write(b"b")
     group.write(b"c")
     assert [group.apps[id].state for id in (1, 2, 3)] == [[b"a", b"b", b"c"], [b"a"], [b"a", b"b", b"c"]]
+
+
+@MODES
+@pytest.mark.parametrize("count", [1, 2, 3])
+def test_each_message_to_a_node_of_the_same_process_is_delivered_once(count: int, is_async: bool) -> None:
+    group = NearGroup(3, is_async=is_async)
+    data = [b"%d" % number for number in range(count)]
+    for one in data:
+        group.nodes[2].propose(one)
+    group.loop.run()
+    assert [app.state for app in group.apps.values()] == [data] * 3
+
+
+def test_snapshot_for_a_node_of_the_same_process_is_passed_to_send_snapshot() -> None:
+    class Keeping(Near):
+        def send_snapshot(self, message: Message) -> None:
+            kept.append(message)
+
+    kept: list[Message] = []
+    group = NearGroup(3, Keeping)
+    group.nodes[1].transfer_leader(2)
+    group.loop.run()
+    group.driven[2].make_snapshot(b"")
+    group.add(4, Near())
+    group.nodes[2].propose_conf_change(ConfChange(ConfChangeType.ConfChangeAddLearnerNode, 4))
+    group.loop.run()
+    snapshot = group.driven[2].make_snapshot(b"a")
+    group.tick(4)
+    assert ([(m.to, m.snapshot) for m in kept], group.apps[4].state) == ([(4, snapshot)], [])

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from looped_nodes import MODES, DurableApp, Group, Lone
+from harness import append, config_of, heartbeat, log_of, snapshot_message, storage_of
+from looped_nodes import MODES, App, DurableApp, Group, Lone, change_at, snapshot_at
 
 from pyraft import Config, Duties, MemoryStorage, MisuseError, Peer, RawNode, ReadyLoop
 from raftpb import ConfChangeSingle, ConfChangeType, ConfChangeV2, ConfState, Message, MessageType, Snapshot
@@ -37,20 +38,22 @@ def test_resume_applying_answers_a_waiting_read_on_an_idle_node(is_async: bool) 
     assert group.apps[1].reads == [(b"read", 0)]
 
 
-@pytest.mark.parametrize(("joins", "calls"), [(False, 3), (True, 1)])
+@pytest.mark.parametrize("batches", [[b"a", b"b"], [b"a", b"b", b"c"]], ids=len)
+@pytest.mark.parametrize("joins", [False, True])
 def test_joins_batches_option_delivers_all_entries_committed_during_a_pause_in_one_apply_call(
-    joins: bool, calls: int
+    joins: bool, batches: list[bytes]
 ) -> None:
     group = Group(is_async=True)
     driven, app = group.driven[2], group.apps[2]
-    driven.joins_batches = joins
+    if joins:
+        driven.joins_batches = True
     driven.pause_applying()
-    for data in (b"a", b"b", b"c"):
+    for data in batches:
         group.write(data)
     app.calls.clear()
     driven.resume_applying()
     group.loop.run()
-    assert (app.state, app.calls.count("apply")) == ([b"a", b"b", b"c"], calls)
+    assert (app.state, app.calls.count("apply")) == (batches, 1 if joins else len(batches))
     assert group.nodes[2].status().applied == driven.applied == group.driven[1].applied
 
 
@@ -160,3 +163,148 @@ def test_rest_of_a_batch_is_redelivered_in_order_when_the_application_stops_midw
     assert node.status().applied == driven.applied == 9
     with pytest.raises(MisuseError):
         driven.stop_applying_at(10)
+
+
+def test_paused_node_acknowledges_entries_when_their_write_finishes_but_holds_back_a_written_snapshot() -> None:
+    lone = Lone(DurableApp(), is_async=True)
+    lone.app.is_slow = True
+    lone.take(append(2, (1, 1), log_of([2], 2)))
+    assert lone.driven.has_snapshot_to_restore is False
+    lone.take(snapshot_message(2, snapshot_at(10)))
+    lone.driven.pause_applying()
+    for write in lone.app.writes:
+        write.finish()
+    lone.take()
+    assert ([m.index for m in lone.app.sent], lone.app.state) == ([2], [])
+    assert (lone.driven.is_paused, lone.driven.has_snapshot_to_restore) == (True, True)
+    lone.driven.resume_applying()
+    lone.take()
+    assert ([m.index for m in lone.app.sent], lone.app.state) == ([2, 10], [b"restored"])
+    assert (lone.driven.is_paused, lone.driven.has_snapshot_to_restore) == (False, False)
+
+
+@pytest.mark.parametrize("is_paused", [False, True], ids=["a snapshot", "entries in a pause"])
+def test_write_that_a_later_callback_finishes_is_acknowledged_in_the_same_run(is_paused: bool) -> None:
+    class Late(DurableApp):
+        def change_role(self, soft_state):
+            self.writes[0].finish()
+
+    lone = Lone(Late(), is_async=True)
+    lone.app.is_slow = True
+    if is_paused:
+        lone.driven.pause_applying()
+    lone.take(append(2, (1, 1), log_of([2], 2)) if is_paused else snapshot_message(2, snapshot_at(2)))
+    assert [(m.type, m.index) for m in lone.app.sent] == [(MessageType.MsgAppResp, 2)]
+
+
+@MODES
+def test_pause_from_a_callback_begins_with_the_next_ready(is_async: bool) -> None:
+    class Pausing(App):
+        def apply(self, entries):
+            super().apply(entries)
+            lone.driven.pause_applying()
+
+    lone = Lone(Pausing(), is_async=is_async)
+    lone.take(append(2, (1, 1), [*log_of([2], 2), change_at(3, "l4"), *log_of([2, 2], 4)], commit=4))
+    lone.take(heartbeat(2, commit=5))
+    assert (lone.app.state, lone.driven.applied) == ([b"2", b"4"], 4)
+
+
+class Stepwise(App):
+    """Applies one entry in each call, for a follower that has stored `entries` from index 1 on."""
+
+    def __init__(self, entries) -> None:
+        super().__init__()
+        self.offered: list[list[int]] = []
+        self.loop, log = ReadyLoop(), storage_of(ConfState((1, 2, 3)))
+        self.driven = self.loop.add(RawNode(config_of(1, log, async_storage_writes=True)), log, self)
+        self.driven.receive([append(2, entries=entries)])
+        self.loop.run()
+        self.calls.clear()
+
+    def apply(self, entries):
+        self.offered.append([entry.index for entry in entries])
+        super().apply(entries[:1])
+        self.driven.stop_applying_at(entries[0].index)
+
+
+def test_each_part_of_a_batch_counts_as_one_ready_and_the_node_learns_only_of_the_whole() -> None:
+    app = Stepwise(log_of([2] * 9))
+    app.driven.receive([heartbeat(2, commit=9)])
+    for most, applied in (1, 1), (1, 2), (2, 4), (3, 7):
+        assert app.loop.run(most) is True
+        assert (app.driven.applied, app.driven.node.status().applied) == (applied, 0)
+    assert app.loop.run() is False
+    assert (app.driven.applied, app.driven.node.status().applied) == (9, 9)
+    assert app.offered == [list(range(first, 10)) for first in range(1, 10)]
+
+
+def test_messages_are_answered_between_the_parts_of_a_batch_and_a_membership_change_waits_for_its_turn() -> None:
+    app = Stepwise([*log_of([2, 2, 2]), change_at(4, "l4"), *log_of([2], 5)])
+    for most in (1, 100):
+        app.driven.receive([heartbeat(2, commit=5)])
+        app.loop.run(most)
+    assert app.calls == ["send", "apply", "apply", "send", "apply", "apply_change", "apply"]
+    assert app.offered == [[1, 2, 3], [2, 3], [3], [5]]
+
+
+def test_stopping_at_the_last_entry_of_a_batch_does_not_hold_up_a_later_snapshot() -> None:
+    app = Stepwise(log_of([2]))
+    for m in heartbeat(2, commit=1), snapshot_message(2, snapshot_at(10)):
+        app.driven.receive([m])
+        app.loop.run()
+    assert (app.offered, app.state) == ([[1]], [b"restored"])
+
+
+def test_stop_applying_at_refuses_zero_and_an_index_below_the_applied_one_but_accepts_no_progress() -> None:
+    class Hesitant(Stepwise):
+        def apply(self, entries):
+            for index in {0, max(self.driven.applied - 1, 0)}:
+                with pytest.raises(ValueError, match=f"index is {index};"):
+                    self.driven.stop_applying_at(index)
+            super().apply(entries)
+            if len(self.offered) == 3:
+                self.driven.stop_applying_at(self.driven.applied)
+
+    app = Hesitant(log_of([2, 2, 2]))
+    app.driven.receive([heartbeat(2, commit=3)])
+    app.loop.run()
+    assert app.offered == [[1, 2, 3], [2, 3], [3], [3]]
+
+
+def test_stop_applying_at_needs_asynchronous_writes() -> None:
+    class Stopping(App):
+        def apply(self, entries):
+            lone.driven.stop_applying_at(2)
+
+    lone = Lone(Stopping())
+    lone.append(b"a", b"b", commit=3)
+    with pytest.raises(MisuseError, match="async_storage_writes"):
+        lone.loop.run()
+
+
+def test_readys_before_a_partial_batch_count_towards_the_limit_and_newer_entries_do_not_hasten_its_rest() -> None:
+    app = Stepwise([])
+    app.driven.receive([append(2, entries=log_of([2] * 5), commit=4)])
+    app.loop.run(2)  # one Ready to store the entries, and one to apply them
+    assert app.offered == [[1, 2, 3, 4]]
+    app.driven.receive([heartbeat(2, commit=5)])
+    app.loop.run(1)
+    assert app.offered[1:] == [[2, 3, 4]]
+    app.loop.run()
+    assert app.offered[2:] == [[3, 4], [4], [5]]
+
+
+def test_resuming_from_a_callback_applies_the_backlog_in_the_same_run_and_counts_as_no_ready() -> None:
+    class Resuming(DurableApp):
+        def channel(self, to):
+            return lambda messages: self.is_slow and lone.driven.resume_applying()
+
+    lone = Lone(Resuming(), is_async=True)
+    lone.driven.pause_applying()
+    lone.take(append(2, (1, 1), log_of([2], 2), commit=2))
+    lone.app.is_slow = True
+    lone.take(append(2, (2, 2), log_of([2], 3)))
+    lone.app.writes[-1].finish()
+    assert lone.app.state == []
+    assert (lone.loop.run(1), lone.app.state) == (False, [b"2"])

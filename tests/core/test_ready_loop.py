@@ -600,7 +600,6 @@ class FullDisk(NullLogger):
             raise OSError("the disk is full")
 
 
-@pytest.mark.slow
 def test_other_nodes_keep_ticking_after_a_node_fails_in_tick() -> None:
     loop = ReadyLoop()
     loop.add(RawNode(config_of(1, OwnStorage(), logger=FullDisk())), None, DurableApp())

@@ -1,4 +1,4 @@
-"""A group under ReadyLoops with slow disks, lost messages, snapshots, pauses and crashes keeps what was applied."""
+"""ReadyLoops keep what was applied through slow disks, losses, snapshots, pauses, membership changes and crashes."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from contextlib import suppress
 from random import Random
 
 import pytest
-from harness import config_of
+from harness import change, config_of
 
 from pyraft import (
     DrivenNode,
@@ -21,9 +21,11 @@ from pyraft import (
     ReadState,
     ReadyLoop,
 )
-from raftpb import Entry, Message, Snapshot
+from raftpb import ConfState, Entry, Message, Snapshot
 
 IDS = (1, 2, 3)
+CHANGES = ("l3", "v3", "l2 v3", "v2 v3", "v2 v3 l4", "v2 v3 r4")
+"""Node 4 never runs."""
 
 
 class Process(Duties):
@@ -34,6 +36,10 @@ class Process(Duties):
         self.writes: list[LogWrite] = []
         self.state = log.snapshot().data.split()
         self.log = log
+        self.unstored: list[LogWrite] = []
+        """The writes from the oldest unfinished one on."""
+        self.hard_state = log.initial_state()[0]
+        """The last hard state of the writes before those."""
         applied = self.index = self.snapshot_index()
         self.node = RawNode(config_of(id, log, applied=applied, async_storage_writes=group.is_async, pre_vote=True))
         self.loop = ReadyLoop()
@@ -42,20 +48,35 @@ class Process(Duties):
     def snapshot_index(self) -> int:
         return self.log.snapshot().metadata.index
 
+    def check_at_rest(self) -> None:
+        """The log has the hard state of the finished writes, and the members are those of the applied index."""
+        while self.unstored and self.unstored[0].is_finished:
+            self.hard_state = self.unstored.pop(0).hard_state or self.hard_state
+        assert self.log.initial_state()[0] == self.hard_state
+        if not self.unstored:
+            assert self.node.basic_status().hard_state == self.hard_state
+        if self.index >= len(IDS):
+            changed = max(index for index in self.group.members if index <= self.index)
+            assert self.driven.applied_state() == (self.index, self.group.members[changed])
+
     def persist(self, write: LogWrite) -> None:
+        self.unstored.append(write)
         if self.group.random.random() < 0.5:
             write.finish()
         else:
             self.writes.append(write)
 
-    def channel(self, to: int) -> Callable[[list[Message]], object]:
-        return self.group.wire.extend
+    def channel(self, to: int) -> Callable[[list[Message]], object] | None:
+        return self.group.wire.extend if to in IDS else None
 
     def restore(self, snapshot: Snapshot) -> None:
         assert not self.driven.is_paused
         self.state, self.index = snapshot.data.split(), snapshot.metadata.index
 
-    def apply_change(self, entry: Entry, conf_state: object, error: object) -> None:
+    def apply_change(self, entry: Entry, conf_state: ConfState, error: object) -> None:
+        assert (entry.index, error) == (self.index + 1, None)
+        if entry.index >= len(IDS):  # `bootstrap` puts all its changes into effect at once
+            assert self.group.members.setdefault(entry.index, conf_state) == conf_state
         self.index = entry.index
 
     def apply(self, entries: list[Entry]) -> None:
@@ -84,6 +105,8 @@ class RandomGroup:
         self.is_async = is_async
         self.wire: list[Message] = []
         self.applied: list[bytes] = []
+        self.members: dict[int, ConfState] = {}
+        """The members after each change, by its index."""
         self.proposed = 0
         self.crashes = 0
         self.asked = self.reads = 0
@@ -126,12 +149,27 @@ class RandomGroup:
         elif event < 0.915 and not is_calm:
             self.crashes += 1
             self.processes[id] = Process(self, id, process.log)
-        self.processes[id].loop.run(random.choice((1, 2, 100)))
+        elif event > 0.97:
+            with suppress(ProposalDroppedError):
+                process.node.propose_conf_change(change(random.choice(CHANGES)))
+        process = self.processes[id]
+        if not process.loop.run(random.choice((1, 2, 100))) and not process.driven.is_paused:
+            process.check_at_rest()
         for _ in range(random.randrange(8)):
             if self.wire:
                 m = self.wire.pop(random.randrange(len(self.wire)))
                 if is_calm or random.random() < 0.9:
                     self.processes[m.to].driven.receive([m])
+
+
+@pytest.mark.parametrize("is_async", [False, True], ids=["advance", "asynchronous writes"])
+def test_nodes_store_their_hard_state_and_agree_on_entries_and_members_in_a_short_random_run(is_async: bool) -> None:
+    group = RandomGroup(0, is_async)
+    for _ in range(1000):
+        group.step(is_calm=False)
+    assert group.crashes > 0
+    assert len(group.applied) > 10
+    assert len(group.members) > 2
 
 
 @pytest.mark.long
@@ -144,6 +182,7 @@ def test_applied_entries_survive_random_crashes_and_message_loss(seed: int, is_a
     assert group.crashes > 5
     assert len(group.applied) > 20
     assert group.reads > 20
+    assert len(group.members) > 3
     before = group.applied[:]
     for _ in range(3000):
         group.step(is_calm=True)
