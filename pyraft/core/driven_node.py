@@ -508,6 +508,7 @@ class DrivenNode(Waker):
         except Exception:
             if not self.has_failed():
                 raise
+            self.wake()  # so that `ReadyLoop.run` raises, even if the node was waiting for a write
 
     def pause_applying(self) -> None:
         """Suspend the `apply`, `restore` and `answer_reads` callbacks, so that another thread can use your state.
@@ -537,7 +538,7 @@ class DrivenNode(Waker):
         """Report from `Duties.apply` that you have applied a slow batch of entries only up to `index`.
 
         The loop passes the remaining entries to `apply` again, after handling this node's next Ready and the other
-        nodes. Each part of the batch counts as one Ready towards the limit of `ReadyLoop.run`.
+        nodes. A part that no Ready accompanies counts as one Ready towards the limit of `ReadyLoop.run`.
 
         Raises:
             MisuseError: The call is not from a callback, or `Config.async_storage_writes` is not set.

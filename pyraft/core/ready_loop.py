@@ -81,7 +81,8 @@ class ReadyLoop:
     def remove(self, driven: DrivenNode) -> None:
         """Remove a node from the loop, and ignore the node's unfinished log writes.
 
-        If you call this method from a `Duties` callback, the removal takes effect after the current Ready.
+        If you call this method from a `Duties` callback, the removal takes effect after the current Ready. With
+        `Config.async_storage_writes`, the loop also drops finished writes that it has not yet acknowledged.
 
         Raises:
             ValueError: The node is not in this loop.

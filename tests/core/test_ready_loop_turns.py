@@ -82,6 +82,19 @@ def test_failure_in_a_tick_during_a_write_is_raised_once_unless_the_node_is_remo
     assert (lone.driven.has_failed(), lone.app.calls) == (True, ["persist"])
 
 
+def test_failure_in_receive_is_raised_by_the_next_run_although_a_write_is_unfinished() -> None:
+    logger = Breaking()
+    lone = Lone(DurableApp(), logger=logger)
+    lone.app.is_slow = True
+    lone.take(heartbeat(2))
+    logger.is_broken = True
+    lone.driven.receive([heartbeat(3)])
+    with pytest.raises(NodeFailedError, match="the disk is full"):
+        lone.loop.run()
+    lone.driven.receive([heartbeat(3)])
+    assert lone.loop.run() is False
+
+
 def test_interrupt_in_a_callback_stops_the_node() -> None:
     class Interrupted(App):
         def change_role(self, soft_state):
