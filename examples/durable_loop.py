@@ -43,11 +43,12 @@ def read_log(path: Path) -> MemoryStorage:
     """Load the log from `path`, or return an empty log if the file does not exist."""
     log = MemoryStorage()
     if path.exists():
-        with path.open("r+b") as file:
-            lines, _, torn = file.read().rpartition(b"\n")
-            if torn:  # a power failure tore this last line, so it was never acknowledged
-                file.truncate(file.tell() - len(torn))
-            os.fsync(file.fileno())  # the node will acknowledge all of it, even if a kill came before its sync
+        lines, _, torn = path.read_bytes().rpartition(b"\n")
+        if torn:  # a power failure tore this last line, so it was never acknowledged
+            os.truncate(path, path.stat().st_size - len(torn))
+        if lines and os.access(path, os.W_OK):  # no node runs on a read-only copy
+            with path.open("r+b") as file:
+                os.fsync(file.fileno())  # the node will acknowledge all of it, even if a kill came before its sync
         for line in lines.splitlines():
             entries, hard_state = json.loads(line)
             log.append([decode_entry(bytes.fromhex(entry)) for entry in entries])

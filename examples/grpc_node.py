@@ -13,7 +13,8 @@ import logging
 import re
 import secrets
 from collections.abc import Callable, Sequence
-from contextlib import suppress
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext, suppress
 from typing import Any
 
 import grpc
@@ -25,7 +26,6 @@ from pyraft.io import SqliteStorage
 from raftpb import Entry, Message, MessageType
 
 logger = logging.getLogger(__name__)
-
 SERVICE = "example.Dict"  # Give each Raft group another name, so that it refuses the others' nodes (rule 8).
 SERVER_OPTIONS = [
     ("grpc.max_receive_message_length", 1 << 30),  # The default of 4 MiB would refuse a larger snapshot (rule 9).
@@ -69,8 +69,7 @@ class Link:
         self.failure: str | None = None  # Why the latest frame was lost, if it was.
 
     def send(self, messages: list[Message]) -> None:
-        """Queue entries apart from the rest, so that heartbeats, votes and answers overtake them (rule 13)."""
-        for message in messages:
+        for message in messages:  # Entries have a queue of their own, so that the rest overtakes them (rule 13).
             is_for_log = message.type in (MessageType.MsgApp, MessageType.MsgProp)
             queue = self.entry_queue if is_for_log else self.control_queue
             try:
@@ -79,8 +78,7 @@ class Link:
                 self.raft.report_unreachable(message.to)
 
     async def run(self, queue: asyncio.Queue[Message]) -> None:
-        """Deliver one batch at a time, which keeps a queue's messages in order (rule 5)."""
-        while True:
+        while True:  # One batch at a time keeps a queue's messages in order (rule 5).
             batch = [await queue.get()]
             batch += [queue.get_nowait() for _ in range(min(queue.qsize(), 100))]
             await self.deliver(batch)
@@ -119,6 +117,8 @@ class Node(pyraft.Duties):
         self.has_input = asyncio.Event()
         self.is_tick_due = False
         self.unsaved: pyraft.LogWrite | None = None
+        self.disk = ThreadPoolExecutor(1)  # In asyncio's own pool, a save could wait behind other jobs.
+        self.large_calls = asyncio.Semaphore(16)  # The others wait, or a burst would exceed Raft's quota of 64 MiB.
         self.tasks = asyncio.TaskGroup()  # If one task fails, the node stops.
         if not storage.snapshot().is_empty():
             self.restore(storage.snapshot())
@@ -138,7 +138,7 @@ class Node(pyraft.Duties):
                 if self.storage.needs_snapshot(self.driven):
                     self.storage.make_snapshot(self.driven, to_json([self.values, list(self.members.items())]))
                 if self.unsaved is not None:  # gRPC goes on admitting calls, which then share one sync (rule 13).
-                    await asyncio.to_thread(self.storage.save, self.unsaved)
+                    await asyncio.get_running_loop().run_in_executor(self.disk, self.storage.save, self.unsaved)
                     self.unsaved.finish()
                     self.unsaved = None
                     self.has_input.set()
@@ -162,7 +162,6 @@ class Node(pyraft.Duties):
             outcome.set_result((status, reason))
 
     # -- called by the ReadyLoop
-
     def persist(self, write: pyraft.LogWrite) -> None:
         self.unsaved = write  # `run` saves it. No other write comes until this one is finished.
 
@@ -198,8 +197,7 @@ class Node(pyraft.Duties):
         self.answer(command)
 
     def change_role(self, soft_state: pyraft.SoftState) -> None:
-        if soft_state.leader:
-            logger.info("the leader is %d", soft_state.leader)
+        logger.info("the leader is %s", soft_state.leader or "not known")
 
     def refuse_changes(self, refused: Sequence[pyraft.RefusedConfChange]) -> None:
         for refusal in refused:
@@ -214,15 +212,13 @@ class Node(pyraft.Duties):
             self.answer(read.context, StatusCode.UNAVAILABLE, read.reason.value)
 
     # -- called by gRPC
-
     async def step(self, frame: bytes, context: grpc.aio.ServicerContext) -> bytes:
-        """Receive a frame from a peer. Each message in it follows its length."""
         match from_json(dict(context.invocation_metadata()).get("sender-bin", b"")):
             case [int(id), str(address)] if is_valid_peer(id, address):
                 self.senders[id] = address
             case _:
                 await context.abort(StatusCode.INVALID_ARGUMENT, "expected [id, address] in the metadata sender-bin")
-        stream = io.BytesIO(frame)
+        stream = io.BytesIO(frame)  # In a peer's frame, each message follows its length.
         try:
             while length := stream.read(4):
                 self.driven.receive([raftpb.decode_message(stream.read(int.from_bytes(length)))])
@@ -232,6 +228,10 @@ class Node(pyraft.Duties):
         return b""
 
     async def call(self, request: bytes, context: grpc.aio.ServicerContext) -> bytes:
+        async with self.large_calls if len(request) > 1 << 16 else nullcontext():
+            return await self.serve_call(request, context)
+
+    async def serve_call(self, request: bytes, context: grpc.aio.ServicerContext) -> bytes:
         """Serve the JSON of a client: ["put", key, value], ["get", key] or ["add", id, address]."""
         request_id, words = secrets.token_bytes(ID_BYTES), from_json(request)
         outcome = self.requests[request_id] = asyncio.get_running_loop().create_future()

@@ -70,8 +70,11 @@ class Group:
     def logged(self, beginning):
         return [text.removeprefix(beginning) for text in self.caplog.messages if text.startswith(beginning)]
 
+    def leaders(self):
+        return [text for text in self.logged("the leader is ") if text.isdigit()]
+
     def has_kept_its_leader(self):
-        return self.logged("the leader is ") == [str(self.leader)] * 3
+        return self.leaders() == [str(self.leader)] * 3
 
     @asynccontextmanager
     async def running(self):
@@ -79,8 +82,8 @@ class Group:
 
         async with asyncio.TaskGroup() as tasks:
             nodes = [tasks.create_task(serve(id, at, [*ADDRESSES.values()], True)) for id, at in ADDRESSES.items()]
-            await until(lambda: len(self.logged("the leader is ")) == 3, seconds=10)
-            self.leader = int(self.logged("the leader is ")[0])
+            await until(lambda: len(self.leaders()) == 3, seconds=10)
+            self.leader = int(self.leaders()[0])
             self.follower = self.leader % 3 + 1
             assert await self.call(self.follower, "put", "key", "first") is None
             yield
@@ -107,20 +110,22 @@ def play(monkeypatch, caplog):
             else:
                 loop.hold_up(seconds)
 
-    def to_thread(*job):
+    def run_in_executor(run_job, executor, *job):
+        assert executor is not None, "an application may keep the default executor busy"
         group.is_in_thread = True
-        result = asyncio.get_running_loop().run_in_executor(None, *job)  # The virtual loop runs the job at once.
+        result = run_job(executor, *job)  # The virtual loop runs the job at once.
         group.is_in_thread = False
         return result
 
     async def start_and_play(scenario):
+        loop = asyncio.get_running_loop()
+        loop.run_in_executor = partial(run_in_executor, loop.run_in_executor)
         async with group.running():
             await scenario(group)
 
     caplog.set_level(logging.INFO, "examples.grpc_node")
     monkeypatch.setattr("examples.grpc_node.SqliteStorage", SlowStorage)
     monkeypatch.setattr("pyraft.Config", partial(Config, random=Random(1)))
-    monkeypatch.setattr(asyncio, "to_thread", to_thread)
     monkeypatch.setattr(grpc.aio, "server", group.server)
     monkeypatch.setattr(grpc.aio, "secure_channel", group.secure_channel)
     return lambda scenario: run(start_and_play(scenario))
@@ -134,6 +139,16 @@ def test_a_burst_of_writes_succeeds_on_a_slow_disk(play, role):
         assert set(await asyncio.gather(*writes)) == {None}
         assert group.has_kept_its_leader()
 
+    play(scenario)
+
+
+def test_a_burst_of_large_writes_waits_for_room_in_the_quota_of_uncommitted_entries(play, monkeypatch):
+    async def scenario(group):
+        group.sync_seconds = 0.05
+        writes = [group.call(group.leader, "put", "key", "x" * 100_000) for _ in range(50)]
+        assert set(await asyncio.gather(*writes)) == {None}
+
+    monkeypatch.setattr("pyraft.Config", partial(Config, random=Random(1), max_uncommitted_entries_size=3 << 20))
     play(scenario)
 
 
