@@ -330,3 +330,24 @@ def test_max_inflight_bytes_defaults_to_the_larger_of_32_mib_and_four_messages(
 def test_a_leader_takes_its_inflight_byte_limits_from_its_config(given: int | None, expected: int) -> None:
     made = leader(max_inflight_bytes=given)
     assert [made.progress(id).inflights.max_bytes for id in (1, 2, 3)] == [expected] * 3
+
+
+@pytest.mark.parametrize(("name", "largest"), [("election_tick", NO_LIMIT // 4), ("max_inflight_bytes", MAX_INTEGER)])
+def test_an_option_is_accepted_at_its_upper_limit_and_refused_above_it(name: str, largest: int) -> None:
+    assert getattr(make(**{name: largest}), name) == largest
+    with pytest.raises(ConfigError) as raised:
+        make(**{name: largest + 1})
+    assert raised.value.field == name
+
+
+@pytest.mark.parametrize("given", [1, 20.0, "20"])
+def test_max_inflight_bytes_must_be_an_integer_with_room_for_a_message(given: object) -> None:
+    with pytest.raises(ConfigError) as raised:
+        make(max_inflight_bytes=given, max_size_per_msg=2)
+    assert raised.value.field == "max_inflight_bytes"
+
+
+def test_the_default_window_has_no_byte_limit_once_a_message_may_take_a_quarter_of_no_limit() -> None:
+    quarter = NO_LIMIT // 4
+    assert make(max_size_per_msg=quarter - 1).inflight_bytes() == 4 * (quarter - 1)
+    assert make(max_size_per_msg=quarter).inflight_bytes() == NO_LIMIT

@@ -36,6 +36,7 @@ from pyraft.core.errors import (
 )
 from pyraft.core.types import CampaignRefusal, TransferRefusal
 from raftpb.enums import MSG_APP_RESP, MSG_HUP
+from raftpb.errors import reduce_error, with_cause
 from raftpb.message import Message
 
 MESSAGE = Message(MSG_APP_RESP, 1, 9)
@@ -152,3 +153,27 @@ def test_an_application_can_subclass_storage_error() -> None:
 
     with pytest.raises(StorageError, match=r"^cannot read wal\.1$"):
         raise DiskError("wal.1")
+
+
+@pytest.mark.parametrize("kind", [CompactedError, UnavailableError, SnapshotOutOfDateError, SnapshotUnavailableError])
+def test_a_storage_error_has_a_default_text_and_takes_another_by_keyword(kind: type[CompactedError]) -> None:
+    assert (kind, str(kind())) in [(type(error), text) for error, text in EXAMPLES]
+    assert kind(detail="ask later").args == ("ask later",)
+
+
+def test_an_error_that_composes_its_text_keeps_it_in_a_copy_through_reduce_error() -> None:
+    class DiskError(StorageError):
+        __reduce__ = reduce_error
+
+        def __init__(self, path: str) -> None:
+            super().__init__(f"cannot read {path}")
+            self.path = path
+
+    copied = copy.copy(DiskError("wal.1"))
+    assert (type(copied), copied.args, vars(copied)) == (DiskError, ("cannot read wal.1",), {"path": "wal.1"})
+
+
+def test_with_cause_returns_the_error_chained_to_its_cause() -> None:
+    error, cause = StorageError("cannot write"), OSError("disk")
+    assert with_cause(error, cause) is error
+    assert error.__cause__ is cause

@@ -93,3 +93,9 @@ def test_limited_slice_returns_the_longest_fitting_prefix_but_at_least_one_entry
     found = limited_slice(entries, start, stop, limit)
     assert found == asked[: max(*fitting, min(1, len(asked)))]
     assert found is not entries
+
+
+@pytest.mark.parametrize("large", [1, 2, 3])
+def test_one_large_entry_among_small_ones_ends_a_limited_slice_wherever_it_is(large: int) -> None:
+    entries = [Entry(ENTRY_NORMAL, 1, at + 1, bytes(1000 if at == large else 1)) for at in range(4)]
+    assert limited_slice(entries, 0, 4, 500) == entries[:large]
