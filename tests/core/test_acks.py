@@ -19,7 +19,7 @@ from harness import (
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pyraft import ReadState, SnapshotStatus
+from pyraft import ReadState, SnapshotStatus, TraceEvent
 from pyraft.core.log import RaftLog
 from pyraft.core.rules import acks
 from raftpb.enums import MSG_APP, MSG_HEARTBEAT, MSG_SNAP
@@ -380,3 +380,61 @@ def test_read_requested_before_a_new_leaders_first_commit_gets_the_index_of_its_
     node.raw.propose(b"x")
     node.settle()
     assert (node.read_states, node.commit) == ([ReadState(1, b"r")], 2)
+
+
+# Late and partial answers
+
+
+def test_ack_below_the_match_index_does_not_end_probing() -> None:
+    node = replicating()
+    node.raw.report_unreachable(2)
+    assert node.step(acked(4, 2)) == []
+    assert str(node.progress(2)) == "StateProbe match=5 next=6"
+
+
+def test_ack_one_short_of_the_compaction_point_keeps_the_snapshot_pending() -> None:
+    node = compacted()
+    assert node.step(acked(7, 2)) == []
+    assert str(node.progress(2)) == "StateSnapshot match=7 next=9 paused pendingSnap=8"
+
+
+def test_stale_rejection_in_replicate_state_is_no_anomaly() -> None:
+    node = replicating()
+    assert node.step(rejected(4, 2, (1, 3))) == []
+    assert node.raw.status().anomalies.retracted_acks == 0
+
+
+def test_ack_that_leaves_the_window_full_triggers_no_empty_append() -> None:
+    node = leader((1, 1, 1), max_inflight_msgs=1)
+    assert sent_to(node.step(acked(1, 2))) == [(1, 3)]
+    node.raw.propose(b"waits")
+    assert node.step(acked(2, 2)) == []
+
+
+# The leader's own writes
+
+
+def test_leader_whose_disk_is_last_announces_the_commit_of_each_proposal() -> None:
+    node = leader(voters=(1, 2))
+    follow(node, 2)
+    for data in (b"a", b"b", b"c"):
+        node.raw.propose(data)
+    node.begin()
+    node.raw.step(acked(4, 1))
+    node.finish()
+    assert [(m.type, m.commit) for m in node.settle()] == [(MSG_APP, 2), (MSG_APP, 3), (MSG_APP, 4)]
+
+
+def test_trace_has_a_commit_for_each_of_the_proposals_written_together() -> None:
+    events: list[TraceEvent] = []
+
+    class Trace:
+        def trace_event(self, event: TraceEvent) -> None:
+            events.append(event)
+
+    node = leader(voters=(1,), trace_logger=Trace())
+    events.clear()
+    for data in (b"a", b"b", b"c"):
+        node.raw.propose(data)
+    node.settle()
+    assert [event.commit for event in events if event.name == "Commit"] == [2, 3, 4]

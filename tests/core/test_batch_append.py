@@ -13,8 +13,8 @@ from pyraft import ConfigError, ProgressState, TraceEvent
 from pyraft.core.config import Config
 from pyraft.core.memory_storage import MemoryStorage
 from raftpb.codec import encode_message
-from raftpb.enums import MSG_APP
-from raftpb.message import Message
+from raftpb.enums import MSG_APP, MSG_READ_INDEX, MSG_READ_INDEX_RESP
+from raftpb.message import Entry, Message
 
 
 def node_that_batches(**knobs: Any) -> Host:
@@ -174,3 +174,84 @@ class _Tracing:
 def test_config_refuses_batch_append_with_a_trace_logger() -> None:
     with pytest.raises(ConfigError, match="batch_append"):
         Config(id=1, storage=MemoryStorage(), batch_append=True, trace_logger=_Tracing())
+
+
+def with_entry_2_in_flight(**knobs: Any) -> Host:
+    node = node_that_batches(**knobs)
+    node.raw.propose(b"a")
+    node.settle()
+    return node
+
+
+def test_a_proposal_is_not_batched_into_the_append_for_another_follower() -> None:
+    node = with_entry_2_in_flight()
+    node.raw.report_unreachable(2)
+    node.raw.step(beat_back(1))
+    node.raw.propose(b"b")
+    messages = node.settle()
+    assert (sent(messages, 2), sent(messages, 3)) == ([(1, [2], 1)], [(2, [3], 1)])
+
+
+def test_a_proposal_is_not_batched_into_the_answer_to_a_read() -> None:
+    node = with_entry_2_in_flight()
+    beat, _ = node.step(Message(MSG_READ_INDEX, 1, 2, entries=[Entry(data=b"read")]))
+    node.raw.step(beat_back(1, beat.context, from_=3))
+    node.raw.propose(b"b")
+    assert [(m.type, [e.data for e in m.entries]) for m in node.settle() if m.to == 2] == [
+        (MSG_READ_INDEX_RESP, [b"read"]),
+        (MSG_APP, [b"b"]),
+    ]
+
+
+def test_an_empty_append_is_merged_with_neither_of_its_neighbours() -> None:
+    node = with_entry_2_in_flight()
+    node.raw.propose(b"b")
+    node.raw.step(acked(2, 1, from_=3))
+    node.raw.propose(b"c")
+    assert sent(node.settle()) == [(2, [3], 1), (3, [], 2), (3, [4], 2)]
+
+
+def test_an_extended_append_carries_the_newest_commit_index() -> None:
+    node = with_entry_2_in_flight(skip_bcast_commit=True)
+    node.raw.propose(b"b")
+    node.raw.step(acked(2, 1, from_=3))
+    node.raw.propose(b"c")
+    assert sent(node.settle()) == [(2, [3, 4], 2)]
+    assert node.progress(2).sent_commit == 2
+
+
+def test_an_ack_that_opens_the_window_extends_the_queued_append_and_sends_the_rest() -> None:
+    node = with_entry_2_in_flight(max_inflight_msgs=2, max_size_per_msg=100)
+    follow(node, 3)
+    for data in (b"b", b"c", bytes(100)):
+        node.raw.propose(data)
+    assert sent(node.step(acked(2, 1))) == [(2, [3, 4], 2), (4, [5], 2)]
+
+
+@pytest.mark.parametrize(("limit", "expected"), [(79, [[2], [3]]), (80, [[2, 3]])])
+def test_a_batch_may_reach_max_size_per_msg_counting_30_bytes_of_overhead_an_entry(
+    limit: int, expected: list[list[int]]
+) -> None:
+    node = node_that_batches(max_size_per_msg=limit)
+    node.raw.propose(bytes(10))
+    node.raw.propose(bytes(10))
+    assert [entries for _, entries, _ in sent(node.settle())] == expected
+
+
+def test_a_batch_that_fills_the_window_by_bytes_pauses_the_follower() -> None:
+    node = node_that_batches(max_size_per_msg=100, max_inflight_bytes=100)
+    for size in (80, 10, 10):
+        node.raw.propose(bytes(size))
+    assert node.progress(2).is_paused()
+    node.raw.propose(b"waits")
+    assert sent(node.settle()) == [(1, [2], 1), (2, [3, 4], 1)]
+
+
+def test_batching_goes_on_while_the_window_slides() -> None:
+    node = node_that_batches()
+    for last in range(3, 23, 2):
+        node.raw.propose(b"a")
+        node.raw.propose(b"bc")
+        assert sent(node.settle()) == [(last - 2, [last - 1, last], node.commit)]
+        assert node.progress(2).inflights.entries() == [(index, 3) for index in (last - 4, last - 2, last) if index > 1]
+        node.step(acked(max(last - 4, 1), 1))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from harness import Cluster, append, change, heartbeat, host, leader, log_of, of_type, only, vote_for, voted
+from harness import Cluster, append, change, heartbeat, host, leader, log_of, of_type, only, rejected, vote_for, voted
 
 from pyraft import Role
 from raftpb.codec import encode_conf_change_v2
@@ -144,3 +144,16 @@ def test_commit_in_votes_allows_an_election_when_a_learner_missed_its_promotion(
     cluster[3].step(*[m for m in of_type(cluster[1].tick(), MSG_HEARTBEAT) if m.to == 3])
     del cluster.hosts[1]
     assert elects(cluster) == on
+
+
+def test_follower_that_learns_of_a_committed_change_from_a_vote_request_keeps_its_leader():
+    node = host()
+    node.step(append(1, entries=[Entry(ENTRY_CONF_CHANGE_V2, 1, 1, encode_conf_change_v2(change("l4")))]))
+    node.step(telling(vote_for(1, (1, 1), from_=3), 1, 1))
+    assert (node.commit, node.leader) == (1, 2)
+
+
+def test_commit_index_in_a_rejected_append_is_not_adopted():
+    node = host((1, 1))
+    node.step(telling(rejected(2, 1), 1, 2))
+    assert node.commit == 0

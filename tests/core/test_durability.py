@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from typing import Any
 
 import pytest
@@ -9,6 +10,7 @@ from harness import (
     Host,
     acked,
     append,
+    change,
     follow,
     heartbeat,
     host,
@@ -21,7 +23,9 @@ from harness import (
     voted,
 )
 
+from raftpb.codec import encode_conf_change_v2
 from raftpb.enums import (
+    ENTRY_CONF_CHANGE_V2,
     ENTRY_NORMAL,
     MSG_APP,
     MSG_HEARTBEAT_RESP,
@@ -412,3 +416,40 @@ def _pages(*sizes: int) -> Host:
         node.begin()
     assert len(node.apply_work) == len(sizes)
     return node
+
+
+# Forgotten membership changes
+
+
+def hand_out_change(node: Host, index: int) -> None:
+    """Commit a membership change at `index`, and leave it to the apply thread."""
+    entry = Entry(ENTRY_CONF_CHANGE_V2, 1, index, encode_conf_change_v2(change("l4")))
+    node.raw.step(append(1, (1, index - 1), [entry], commit=index))
+    node.take()
+    node.append()
+    node.take()
+
+
+def skip_next_batch(node: Host) -> None:
+    node.raw.step_storage(only(node.apply_work.popleft().responses))
+
+
+def test_change_applied_before_a_snapshot_does_not_hide_one_forgotten_after_it(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    node = follower(logger=logging.getLogger("pyraft"))
+    node.raw.apply_conf_change(change("l4"))
+    node.step(snapshot_message(1, Snapshot(b"state", SnapshotMetadata(ConfState((1, 2, 3)), 5, 1))))
+    hand_out_change(node, 6)
+    skip_next_batch(node)
+    assert "1 of 1 membership changes up to entry 6" in caplog.text
+
+
+def test_forgotten_change_is_not_blamed_on_the_next_batch_too(caplog: pytest.LogCaptureFixture) -> None:
+    node = follower(snapshot=(1, 5), logger=logging.getLogger("pyraft"))
+    hand_out_change(node, 6)
+    hand_out_change(node, 7)
+    skip_next_batch(node)
+    node.apply_next()
+    assert "up to entry 6" in caplog.text
+    assert "up to entry 7" not in caplog.text

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import logging
+
 import pytest
 from harness import (
     Cluster,
@@ -34,6 +36,8 @@ from raftpb.codec import encode_conf_change_v2
 from raftpb.enums import (
     ENTRY_CONF_CHANGE_V2,
     MSG_APP,
+    MSG_APP_RESP,
+    MSG_HEARTBEAT,
     MSG_PRE_VOTE,
     MSG_PRE_VOTE_RESP,
     MSG_TIMEOUT_NOW,
@@ -674,3 +678,81 @@ def test_a_non_member_cannot_become_leader() -> None:
     transitions.become_candidate(r)
     with pytest.raises(InvariantError, match="outside its configuration"):
         transitions.become_leader(r)
+
+
+# What a timeout or a new role resets
+
+
+def test_pre_candidate_asks_again_after_each_whole_timeout() -> None:
+    node = host()
+    timeout = node.raw.status().randomized_election_timeout
+    assert [tick for tick in range(1, 3 * timeout + 1) if node.tick()] == [timeout, 2 * timeout, 3 * timeout]
+
+
+def test_rejection_from_an_earlier_pre_vote_round_does_not_count_in_the_next() -> None:
+    node = host(term=1)
+    node.time_out()
+    node.step(voted(1, reject=True, pre=True))
+    node.time_out()
+    node.step(voted(2, pre=True))
+    assert (node.role, node.term) == (CANDIDATE, 2)
+
+
+def test_learner_keeps_granting_pre_votes_once_its_leader_has_been_silent_for_a_timeout() -> None:
+    node = host(voters=(2, 3), learners=(1,))
+    node.step(heartbeat(1))
+    node.time_out()
+    assert node.step(vote_for(2, (0, 0), from_=3, pre=True)) == [voted(2, from_=1, to=3, pre=True)]
+
+
+@pytest.mark.parametrize(("answering", "ticks"), [((), 10), ((2,), 20)])
+def test_leader_checks_its_quorum_at_whole_timeouts_after_it_won(answering: tuple[int, ...], ticks: int) -> None:
+    node = host(pre_vote=False)
+    node.raw.campaign()
+    node.tick(4)
+    node.step(voted(1))
+    node.step(*[acked(1, 1, from_=id) for id in answering])
+    roles = []
+    for _ in range(ticks):
+        node.tick()
+        roles.append(node.role)
+    assert roles == [LEADER] * (ticks - 1) + [FOLLOWER]
+
+
+def test_reelected_leader_waits_a_whole_interval_before_its_first_heartbeat() -> None:
+    node = leader(heartbeat_tick=3)
+    node.tick(2)
+    node.step(heartbeat(2))
+    elect(node)
+    assert [tick for tick in range(1, 7) if of_type(node.tick(), MSG_HEARTBEAT)] == [3, 6]
+
+
+def test_leader_that_loses_its_quorum_does_not_propose_to_leave_the_joint_configuration() -> None:
+    node = leader((1,), conf_state=ConfState((1, 2, 3), (), (1, 4, 5), auto_leave=True))
+    node.tick(9)
+    assert node.tick() == []
+    assert (node.role, node.last) == (FOLLOWER, 2)
+
+
+def test_deposed_leader_exports_no_pending_change_and_no_refused_append() -> None:
+    node = leader((1, 1))
+    node.step(acked(0, 3))
+    state = node.raw.export_state()
+    assert (state.role, state.pending_conf_index, state.has_refused) == (FOLLOWER, 0, False)
+
+
+def test_synchronous_ready_lists_vote_requests_before_the_answers_that_wait_for_the_disk() -> None:
+    node = host(pre_vote=False)
+    node.raw.step(append(1))
+    node.raw.campaign()
+    assert [(m.type, m.to) for m in node.take().messages] == [(MSG_VOTE, 2), (MSG_VOTE, 3), (MSG_APP_RESP, 2)]
+
+
+def test_forget_leader_logs_only_if_there_was_one(caplog: pytest.LogCaptureFixture) -> None:
+    node = host(logger=logging.getLogger("pyraft"))
+    node.step(heartbeat(1))
+    caplog.clear()
+    with caplog.at_level(logging.INFO, "pyraft"):
+        node.raw.forget_leader()
+        node.raw.forget_leader()
+    assert caplog.messages == ["1: forgets leader 2 of term 1"]

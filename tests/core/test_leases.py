@@ -368,3 +368,32 @@ def test_an_election_timeout_of_two_ticks_is_too_short_to_grant_a_lease() -> Non
     lease.add_round(1, 5)
     lease.confirm(1)
     assert not lease.is_running(5)
+
+
+def test_late_answer_renews_the_lease_although_older_heartbeats_have_expired() -> None:
+    node = _lessor()
+    contexts = [_beat(node) for _ in range(9)]
+    node.step(beat_back(1, contexts[1]))
+    assert _read(node) == [ReadState(1, b"read")]
+    node.tick()
+    assert _read(node) == []
+
+
+def test_exported_lease_holds_only_the_heartbeat_rounds_that_no_quorum_has_answered() -> None:
+    node = _lessor()
+    contexts = [_beat(node) for _ in range(4)]
+    for answered, ticks in [(0, [2, 3, 4]), (2, [4]), (3, [])]:
+        node.step(beat_back(1, contexts[answered]))
+        assert [one.sent_at for one in node.raw.export_state().lease.rounds] == ticks
+
+
+def test_single_voter_does_not_ask_its_learner_to_renew_a_lease() -> None:
+    assert _beat(leader(voters=(1,), learners=(2,), read_only_option=LEASES, lease_survives_restart=False)) == b""
+
+
+@pytest.mark.parametrize("promises", [True, False])
+def test_vote_request_of_the_current_term_goes_unanswered_only_under_a_promise(promises: bool) -> None:
+    node = host(read_only_option=LEASES, lease_survives_restart=False, lease_outlives_term=promises)
+    node.step(heartbeat(1))
+    answers = node.step(vote_for(1, (0, 0), from_=3))
+    assert answers == ([] if promises else [Message(MSG_VOTE_RESP, 3, 1, 1, reject=True)])

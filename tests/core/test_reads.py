@@ -657,3 +657,72 @@ def test_oldest_forwarded_read_is_aborted_beyond_max_pending_reads() -> None:
         node.raw.read_index(context)
     node.settle()
     assert node.aborted_reads == [AbortedRead(b"first", ReadDropReason.TOO_MANY)]
+
+
+# Limits and late messages
+
+
+def forwarding(*reads: bytes, **knobs: Any) -> Host:
+    """A follower of node 2 that has been asked for `reads`."""
+    node = host(**knobs)
+    node.step(heartbeat(1))
+    for context in reads:
+        node.raw.read_index(context)
+    return node
+
+
+def test_repeating_a_forwarded_read_at_the_limit_evicts_no_other() -> None:
+    assert forwarding(b"a", b"b", b"b", max_pending_reads=2).take().aborted_reads == ()
+
+
+def test_follower_without_max_pending_reads_keeps_65536_forwarded_reads() -> None:
+    node = forwarding(max_pending_reads=0)
+    state = node.raw.export_state()
+    state.forwarded_reads = tuple((b"%d" % number, 1) for number in range(65535))
+    node = Host(node.config, state)
+    node.raw.read_index(b"fits")
+    node.raw.read_index(b"evicts")
+    assert node.take().aborted_reads == (AbortedRead(b"0", ReadDropReason.TOO_MANY),)
+
+
+def test_read_index_may_be_at_most_2_to_the_32_beyond_the_log() -> None:
+    node = forwarding(b"r")
+    for index in (2**32 + 1, 2**32):
+        node.step(Message(MSG_READ_INDEX_RESP, 1, 2, 1, index=index, entries=[Entry(data=b"r")]))
+    assert node.read_states == [ReadState(2**32, b"r")]
+    assert node.raw.status().anomalies.ignored_read_answers == 1
+
+
+def with_a_read_answered() -> Host:
+    node = ready_leader()
+    node.raw.read_index(b"r")
+    node.step(beat_back(1, position(1)))
+    assert node.read_states == [ReadState(1, b"r")]
+    return node
+
+
+def test_confirming_a_read_that_is_already_answered_changes_nothing() -> None:
+    node = with_a_read_answered()
+    before = node.raw.export_state()
+    assert node.step(beat_back(1, position(1), from_=3)) == []
+    assert node.raw.export_state() == before
+
+
+def test_reads_are_numbered_from_1_again_after_a_term_whose_reads_were_all_answered() -> None:
+    node = with_a_read_answered()
+    node.step(heartbeat(2))
+    elect(node)
+    follow(node, 2, 3)
+    node.raw.read_index(b"s")
+    assert contexts(node.settle()) == [(2, position(1)), (3, position(1))]
+
+
+@pytest.mark.parametrize(("on", "beats"), [(True, []), (False, [(2, b"")])])
+def test_postponed_read_of_the_last_voter_skips_the_heartbeat_with_single_voter_reads_need_commit(
+    on: bool, beats: list[tuple[int, bytes]]
+) -> None:
+    node = leader(voters=(1, 2), single_voter_reads_need_commit=on)
+    node.raw.read_index(b"r")
+    node.raw.apply_conf_change(change("l2"))
+    assert contexts(node.settle()) == beats
+    assert node.read_states == [ReadState(1, b"r")]

@@ -5,7 +5,7 @@ import pickle
 from dataclasses import fields, replace
 
 import pytest
-from harness import Host, acked, beat_back, follow, leader, of_type, rejected
+from harness import Host, acked, beat_back, elect, follow, heartbeat, leader, of_type, rejected
 
 from pyraft import Config, ProgressState, SnapshotStatus
 from raftpb import ConfChange, ConfChangeType
@@ -129,3 +129,19 @@ def test_node_rebuilt_from_exported_state_keeps_throttling_snapshot_resends_and_
     rebuilt.raw.report_snapshot(4, SnapshotStatus.SnapshotFailure)
     assert retries(rebuilt, answer) == [32 - 20]
     assert caplog.text.count("does not list") == 1
+
+
+@pytest.mark.parametrize("index", [5, 6])
+def test_follower_that_has_reached_a_snapshot_which_omits_it_causes_no_warning(index, caplog):
+    node = with_a_snapshot_under_way(4)
+    node.step(acked(index, node.term, from_=4), acked(index, node.term, from_=4))
+    assert "does not list" not in caplog.text
+
+
+def test_new_term_resets_the_retry_backoff():
+    node = with_entries_under_way()
+    first = retries(node)
+    assert node.progress(2).stalled_answers == 20
+    node.step(heartbeat(2))
+    elect(node)
+    assert retries(node) == first

@@ -67,3 +67,14 @@ def test_followers_apply_committed_entries_by_the_next_heartbeat() -> None:
     assert [cluster[id].data()[-2:] == [b"x", b"y"] for id in (1, 2, 3)] == [True, False, False]
     cluster.tick()
     assert [cluster[id].data()[-2:] for id in (1, 2, 3)] == [[b"x", b"y"]] * 3
+
+
+def test_commits_are_skipped_again_as_soon_as_a_membership_change_is_applied() -> None:
+    leading = node(True)
+    leading.raw.propose_conf_change(change("l4"))
+    leading.settle()
+    follow(leading, 2, 3)
+    leading.raw.propose(b"a")
+    leading.settle()
+    assert follow(leading, 2, 3) == []
+    assert leading.commit == 3

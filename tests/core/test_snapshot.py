@@ -518,3 +518,27 @@ def test_leader_resumes_replication_after_a_snapshot_from_another_source() -> No
     assert [m.index for m in of_type(node.step(answer), MSG_APP)] == [9]
     follow(node, 2)
     assert str(node.progress(2)) == "StateReplicate match=10 next=11"
+
+
+def test_snapshot_at_the_commit_index_is_no_anomaly_even_if_it_omits_this_node() -> None:
+    node = host((1, 1, 1), commit=2)
+    assert node.step(snapshot_message(1, snapshot(2, 1, ConfState((2, 3))))) == [acked(2, 1, from_=1, to=2)]
+    assert node.raw.status().anomalies.foreign_snapshots == 0
+
+
+def test_ack_of_a_compacted_entry_sends_nothing_while_the_snapshot_is_unavailable() -> None:
+    node = SlowHost()
+    assert node.step(acked(1, 2)) == []
+    assert node.progress(2).match == 1
+
+
+@pytest.mark.parametrize(("gap", "warnings"), [(10, 1), (11, 0)])
+def test_wait_for_a_snapshot_lasts_while_it_is_needed_once_in_each_election_timeout(
+    caplog: pytest.LogCaptureFixture, gap: int, warnings: int
+) -> None:
+    node = SlowHost()
+    node.step(rejected(5, 2, (0, 1)))
+    for _ in range(10):
+        answer_heartbeats(node, gap, ids=(3,))
+        node.step(beat_back(2))
+    assert caplog.text.count("cannot catch up") == warnings

@@ -10,6 +10,7 @@ from itertools import product
 from typing import Any, cast
 
 import pytest
+from harness import storage_of
 
 from pyraft import (
     CampaignRefusal,
@@ -581,3 +582,50 @@ def test_starting_from_a_snapshot_logs_a_warning_only_if_the_node_knows_no_membe
         storage.apply_snapshot(Snapshot(b"state", SnapshotMetadata(stored, index, 2)))
     RawNode(Config(id=1, storage=storage, conf_state=given))
     assert ["Config.conf_state" in message for message in caplog.messages] == [True] * warns
+
+
+@pytest.mark.parametrize("count", [1022, 1023, 1024, 1025])
+def test_node_starts_from_a_log_about_as_long_as_the_part_that_is_checked(count: int) -> None:
+    assert RawNode(config_of(Claims(HardState(1, 0, 4), (1,) * (count + 1)))).status().last_index == 4 + count
+
+
+def test_node_starts_with_a_vote_for_the_highest_id() -> None:
+    stored = HardState(2, MAX_INTEGER, 4)
+    assert RawNode(config_of(Claims(stored))).status().hard_state == stored
+
+
+@pytest.mark.parametrize(("term", "changes", "commit"), [(1, (2,), 0), (1, (1, 2), 0), (2, (1, 2), 1)])
+def test_only_a_later_change_that_is_no_bootstrap_proves_the_first_entry_committed(
+    term: int, changes: tuple[int, ...], commit: int
+) -> None:
+    storage = storage_of(MEMBERS, term=term)
+    storage.append([Entry(ENTRY_CONF_CHANGE if index in changes else ENTRY_NORMAL, term, index) for index in (1, 2)])
+    assert RawNode(config_of(storage)).status().commit == commit
+
+
+@pytest.mark.parametrize(
+    ("id", "snapshot", "applied", "warns"),
+    [(1, (0, 0), 0, False), (1, (1, 4), 4, False), (4, (1, 4), 0, True)],
+    ids=["no snapshot", "applied is given", "the snapshot omits it too"],
+)
+def test_conf_state_may_omit_this_node_unless_that_contradicts_a_restored_snapshot(
+    id: int, snapshot: tuple[int, int], applied: int, warns: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    storage = storage_of(MEMBERS, snapshot=snapshot)
+    node = RawNode(Config(id=id, storage=storage, applied=applied, conf_state=ConfState((2, 3))))
+    assert node.applied_state() == (snapshot[1], ConfState((2, 3)))
+    assert ("Config.applied" in caplog.text) is warns
+
+
+@pytest.mark.parametrize("is_readable", [True, False])
+def test_conf_state_that_omits_this_node_is_refused_if_no_change_is_found_after_the_snapshot(is_readable: bool) -> None:
+    storage = storage_of(MEMBERS, (1, 1), snapshot=(1, 1)) if is_readable else Claims(HardState(2, 0, 4))
+    with pytest.raises(ConfigError, match="restore the snapshot first"):
+        RawNode(replace(config_of(storage), conf_state=ConfState((2, 3))))
+
+
+def test_conf_state_may_omit_this_node_if_a_change_lies_several_batches_after_the_snapshot() -> None:
+    storage = storage_of(MEMBERS, (1, 1), snapshot=(1, 4))
+    storage.append([Entry(ENTRY_CONF_CHANGE, 1, 7)])
+    node = RawNode(replace(config_of(storage), conf_state=ConfState((2, 3)), max_committed_size_per_ready=1))
+    assert not node.status().is_member
