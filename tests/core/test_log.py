@@ -411,3 +411,56 @@ def test_entries_handed_out_for_applying_leave_memory_once_durable(durable: int,
     log.stable_to(1, durable)
     assert log.next_committed(True) == run(1, 1, 1)
     assert len(log.unstable.entries) == left
+
+
+def test_a_slice_from_a_compacted_index_into_the_unstable_entries_is_none() -> None:
+    assert log_of(stored(1, 1, 1, compacted=2), 1, 1).slice(2, 6, NO_LIMIT) is None
+
+
+def test_a_slice_across_stored_and_unstable_entries_is_the_longest_prefix_that_fits() -> None:
+    entries = [Entry(ENTRY_NORMAL, 1, index, bytes(size)) for index, size in enumerate((1, 30, 2, 9), 1)]
+    memory = MemoryStorage()
+    memory.append(entries[:2])
+    log = log_of(memory)
+    log.append(entries[2:])
+    for limit in range(90):
+        assert log.slice(1, 5, limit) == limited_slice(entries, 0, 4, limit)
+
+
+@pytest.mark.parametrize("compacted", range(5))
+def test_find_conflict_by_term_agrees_with_a_linear_search(compacted: int) -> None:
+    log = log_of(stored(1, 2, 2, 3, 4, compacted=compacted))
+    for index in range(7):
+        for term in range(5):
+            found = max(at for at in range(index + 1) if log.term_or_unknown(at) <= term)
+            assert log.find_conflict_by_term(index, term) == (found, max(log.term_or_unknown(found), 0))
+
+
+def test_committed_entries_leave_memory_with_their_bytes_and_the_last_term_stays_known() -> None:
+    log = log_of(stored())
+    entries = run(1, 1, 1, 2, data=b"abc")
+    assert (log.unstable.kept_bytes, log.unstable.snapshot_in_progress) == (0, False)
+    log.append(entries)
+    log.stable_to(2, 3)
+    log.commit_to(3)
+    assert log.next_committed(True) == entries
+    log.accept_applying(3, 30, True)
+    assert (log.last_term(), log.unstable.kept_bytes, log.has_next_committed(True)) == (2, 0, False)
+
+
+@pytest.mark.parametrize("index", [1, 2, 3])
+def test_only_durable_entries_still_in_memory_count_against_the_cache_limit(index: int) -> None:
+    log = log_of(stored())
+    log.append(run(1, 1, 1, 1, 1, data=b"abc"))
+    log.stable_to(1, 3)
+    log.commit_to(index)
+    log.accept_applying(index, 30, True)
+    assert log.unstable.kept_bytes == 3 * (3 - index)
+
+
+def test_a_snapshot_supersedes_the_batches_up_to_and_including_its_index() -> None:
+    log = log_of(stored(1, 1, 1), committed=3)
+    for index in (1, 2, 3):
+        log.accept_applying(index, 10 * index, True)
+    log.acknowledge_applied_up_to(2)
+    assert log.handed_out() == [(3, 30)]

@@ -153,3 +153,26 @@ def test_memory_storage_is_read_without_an_adapter() -> None:
     memory = MemoryStorage()
     assert reader_of(memory) is memory
     assert isinstance(reader_of(Scripted(0)), StorageAdapter)  # type: ignore[arg-type]
+
+
+def test_only_a_snapshot_to_send_is_read_without_waiting() -> None:
+    class Impatient(Scripted):
+        def _snapshot_without_waiting(self) -> Snapshot:
+            raise SnapshotUnavailableError
+
+    reader = StorageAdapter(Impatient(Snapshot(b"state")))  # type: ignore[arg-type]
+    assert (reader.snapshot_to_send(), reader.snapshot_or_none()) == (None, Snapshot(b"state"))
+
+
+@pytest.mark.parametrize(
+    "answer", [None, [HardState(), ConfState()], (HardState(), None), (HardState(), ConfState(), 0)]
+)
+def test_an_initial_state_must_be_exactly_a_pair_of_hard_state_and_members(answer: object) -> None:
+    with pytest.raises(StorageError):
+        adapter(answer).initial_state()
+
+
+@pytest.mark.parametrize("indexes", [(), (2, 4), (3, 5), (3, 4, 5)])
+def test_entries_must_begin_at_the_requested_index_and_stay_in_the_range(indexes: tuple[int, ...]) -> None:
+    with pytest.raises(StorageError):
+        adapter([Entry(index=index) for index in indexes]).entries_or_none(3, 5, NO_LIMIT)

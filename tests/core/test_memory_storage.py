@@ -350,3 +350,18 @@ def test_mutating_the_buffer_passed_to_create_snapshot_does_not_change_the_snaps
     storage.create_snapshot(1, MEMBERS, view(state))
     state[:] = b"new"
     assert storage.snapshot().data == b"old"
+
+
+@pytest.mark.parametrize(("terms", "kept"), [((1,), (2, 2, 2, 3)), ((1, 4), (4,))])
+def test_append_skips_an_entry_at_the_compacted_index(terms: tuple[int, ...], kept: tuple[int, ...]) -> None:
+    storage = example()
+    storage.append(run(5, *terms))
+    assert storage.entries(6, storage.last_index() + 1, NO_LIMIT) == run(6, *kept)
+
+
+@pytest.mark.parametrize("entries", [run(10, 2), run(10, 3) + run(12, 3)])
+def test_append_compares_each_entry_with_the_one_just_before_it(entries: list[Entry]) -> None:
+    storage = example()
+    with pytest.raises(StorageError):
+        storage.append(entries)
+    assert storage.last_index() == 9

@@ -36,6 +36,7 @@ from pyraft import (
     Peer,
     RaftError,
     RawNode,
+    ReadOnlyOption,
     SnapshotStatus,
     StorageError,
     UnavailableError,
@@ -416,10 +417,10 @@ def test_storage_error_propagates_out_of_from_state() -> None:
 
 def test_storage_error_during_status_neither_raises_nor_stops_the_node() -> None:
     made = fresh_leader()
-    assert not made.raw.status().committed_in_term
+    assert made.raw.status().committed_in_term is False
     made.trouble.during.clear()
     made.trouble.happens = fails_during("term", OSError("disk gone"))
-    assert not made.raw.status().committed_in_term
+    assert made.raw.status().committed_in_term is False
     assert made.trouble.during == ["term"]
     made.raw.tick()
 
@@ -532,3 +533,14 @@ def test_calls_from_the_logger_while_logging_the_failure_raise_node_failed_error
     with pytest.raises(InvariantError):
         node.ready()
     assert len(met) == len(CALLS)
+
+
+def test_a_failed_leader_raises_even_for_calls_that_it_would_refuse_or_only_note() -> None:
+    made = elected(read_only_option=ReadOnlyOption.ReadOnlyLeaseBased, lease_survives_restart=False)
+    made.trouble.happens = fails_during("log", OSError("disk gone"))
+    node = made.raw
+    with pytest.raises(OSError, match="disk gone"):
+        node.report_unreachable(9)
+    for call in (node.forget_leader, lambda: node.transfer_leader(0), lambda: node.report_unreachable(3)):
+        with pytest.raises(NodeFailedError):
+            call()

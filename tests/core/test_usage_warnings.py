@@ -119,3 +119,27 @@ def test_node_logs_a_lease_as_its_reason_to_ignore_a_vote_request_only_with_the_
     node.step(heartbeat(2))
     assert node.step(Message(MessageType.MsgVote, 1, 3, 3)) == []
     assert caplog.messages[-1] == f"1: ignores MsgVote from 3: {reason}"
+
+
+def test_bootstrap_is_not_suggested_to_a_node_with_members_entries_or_a_leader():
+    led = host(voters=(), disable_proposal_forwarding=True)
+    led.step(heartbeat(1))
+    deserted = host(voters=())
+    deserted.step(appending(1, [1]))
+    deserted.raw.forget_leader()
+    for node in (host(), deserted, led):
+        with pytest.raises(ProposalDroppedError) as dropped:
+            node.raw.propose(b"x")
+        assert "bootstrap" not in str(dropped.value)
+
+
+def test_the_check_for_unsaved_entries_waits_for_a_write_that_still_counts(caplog):
+    for later in (snapshot_message(2, Snapshot(b"", SnapshotMetadata(ConfState((1, 2)), 9, 2))), heartbeat(3)):
+        caplog.clear()
+        node = host(logger=LOGGER, async_storage_writes=True)
+        node.persist = lambda *_: None
+        node.raw.step(appending(2, [2]))
+        node.begin()
+        node.raw.step(later)
+        node.append()
+        assert UNSAVED not in caplog.text
