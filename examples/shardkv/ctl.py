@@ -192,11 +192,15 @@ async def _change(routes: Routes, given: Namespace) -> None:
 
 async def _wait_for_nodes(routes: Routes, nodes: set[int], seconds: float, *, with_levels: bool = False) -> None:
     """Give newly started nodes a limited time to report to the meta group. A timeout is not an error."""
-    now, found = asyncio.get_running_loop().time, routes.map
-    deadline = now() + min(seconds, _PROGRESS_SECONDS)
-    while nodes.difference(found.levels if with_levels else found.nodes) and now() < deadline:
+
+    def has_reports(found: ClusterMap) -> bool:
+        if with_levels:  # A node's level can arrive just before the meta group has recorded its own members.
+            return nodes <= found.levels.keys() and found.meta is not None
+        return nodes <= found.nodes.keys()
+
+    deadline = asyncio.get_running_loop().time() + min(seconds, _PROGRESS_SECONDS)
+    while not has_reports(await routes.refresh()) and asyncio.get_running_loop().time() < deadline:
         await asyncio.sleep(_LOOK_SECONDS)
-        found = await routes.refresh()
 
 
 async def _wait_until_replaced(routes: Routes, node: int) -> None:

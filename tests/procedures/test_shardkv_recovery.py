@@ -15,6 +15,7 @@ from examples.shardkv.client import ShardClient
 from examples.shardkv.node import Node
 from examples.shardkv.routes import Routes
 from examples.shardkv.slots import slot_of
+from examples.shardkv.upkeep import Upkeep
 
 SLOTS = 4
 KEYS = [key for key in (b"k%d" % number for number in range(6000)) if slot_of(key) < SLOTS][:12]
@@ -109,4 +110,22 @@ def test_store_serves_and_changes_members_after_its_meta_group_is_recovered(tmp_
         await cluster.ctl(*fill(wait, {})[2:])
         assert await cluster.count() == {3}
 
+    simulate(scenario, tmp_path, kind=Shards)
+
+
+@pytest.mark.slow
+def test_replace_waits_for_a_meta_group_that_has_raised_its_level_but_not_yet_recorded_its_members(
+    tmp_path, monkeypatch
+):
+    async def begin_slowly(upkeep, group, begin=Upkeep._begin):
+        await asyncio.sleep(3)
+        await begin(upkeep, group)
+
+    async def scenario(cluster):
+        cluster.plan({"all": range(1, 5)})
+        await cluster.start(*cluster.nodes)
+        await cluster.ctl("replace", "2", "4")
+        assert cluster.nodes[4].host.groups["meta"].members.voters == {1, 3, 4}
+
+    monkeypatch.setattr(Upkeep, "_begin", begin_slowly)
     simulate(scenario, tmp_path, kind=Shards)
