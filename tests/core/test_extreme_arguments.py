@@ -110,3 +110,16 @@ def test_a_value_that_only_equals_an_integer_is_no_id(id):
         node.bootstrap([Peer(id)])
     with pytest.raises(TypeError):
         node.apply_conf_change(ConfChange(ConfChangeType.ConfChangeAddNode, id))
+
+
+@pytest.mark.parametrize(("index", "term"), [(0, 1), (1, 0)])
+def test_even_a_node_with_an_empty_log_refuses_a_snapshot_at_index_or_term_zero(index, term):
+    node = host()
+    with pytest.raises(InvalidMessageError):
+        node.step(snapshot_message(1, Snapshot(b"", SnapshotMetadata(ConfState((1, 2, 3)), index, term))))
+    assert not node.raw.status().foreign_log_suspected
+
+
+def test_a_snapshot_older_than_the_first_known_term_is_answered_with_the_commit_index():
+    old = Snapshot(b"", SnapshotMetadata(ConfState((1, 2, 3)), 4, 1))
+    assert host(snapshot=(1, 5)).step(snapshot_message(1, old)) == [acked(5, 1, from_=1, to=2)]

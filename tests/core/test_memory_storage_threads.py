@@ -4,6 +4,7 @@ Compiled code has no Python lines at which a test could switch threads.
 """
 
 import copy
+import gc
 import pickle
 import sys
 import tracemalloc
@@ -133,6 +134,7 @@ def test_freed_storages_leave_no_locks_behind():
     try:
         logs = [filled() for _ in range(500)]
         logs.clear()
+        gc.collect()  # Empties the free lists, whose blocks count as allocated.
         left = tracemalloc.take_snapshot().filter_traces([tracemalloc.Filter(True, "*storage_lock.py")])
     finally:
         tracemalloc.stop()

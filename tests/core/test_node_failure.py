@@ -28,6 +28,7 @@ from pyraft import (
     CompactedError,
     Config,
     CoreState,
+    Duties,
     InvariantError,
     MemoryStorage,
     MisuseError,
@@ -37,6 +38,7 @@ from pyraft import (
     RaftError,
     RawNode,
     ReadOnlyOption,
+    ReadyLoop,
     SnapshotStatus,
     StorageError,
     UnavailableError,
@@ -544,3 +546,13 @@ def test_a_failed_leader_raises_even_for_calls_that_it_would_refuse_or_only_note
     for call in (node.forget_leader, lambda: node.transfer_leader(0), lambda: node.report_unreachable(3)):
         with pytest.raises(NodeFailedError):
             call()
+
+
+def test_a_node_that_was_idle_in_a_ready_loop_still_refuses_reentrant_calls() -> None:
+    made, loop = settled(), ReadyLoop()
+    loop.add(made.raw, made.memory, Duties())
+    loop.run()
+    met: list[RaftError] = []
+    reenter(made, "log", met)
+    made.raw.campaign()
+    assert [type(error) for error in met] == [MisuseError] * len(CALLS)

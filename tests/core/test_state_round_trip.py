@@ -6,7 +6,7 @@ import pickle
 import pytest
 from harness import Host, acked, append, follow, heartbeat, host, leader, log_of
 
-from pyraft import AbortedRead, RawNode, ReadDropReason, ReadState, RefusedConfChange
+from pyraft import AbortedRead, RawNode, ReadDropReason, ReadState, RefusedConfChange, Role
 from pyraft.core.lease import HeartbeatRound
 from pyraft.core.read_queue import PendingRead
 
@@ -34,6 +34,7 @@ def filled_state(node, flag):
             setattr(part, name, number % 2 == flag if kind is bool else kind(number))
     state.applied_config = state.tracker.config
     state.uncommitted_changes = (5, 6)
+    state.builder.prev_role = Role.StateCandidate
     state.log.handed_out = ((3, 30), (4, 40))
     state.tracker.votes = ((1, True), (2, False))
     state.lease.rounds = (HeartbeatRound(1, 2), HeartbeatRound(3, 4))
@@ -74,3 +75,5 @@ def test_entries_being_applied_count_against_the_limit_of_a_rebuilt_node():
     twin = Host(node.config, node.raw.export_state())
     twin.raw.step(heartbeat(1, commit=6))
     assert twin.begin().committed_entries == entries[2:3]
+    size = entries[0].encoded_size()
+    assert twin.raw.export_state().log.handed_out == ((2, 2 * size), (3, size))
