@@ -136,7 +136,7 @@ def test_an_entry_keeps_its_term_index_and_data_whichever_entry_precedes_it() ->
 def test_a_number_out_of_range_is_refused_in_an_entry_that_follows_a_valid_one(term: int, index: int) -> None:
     try:
         invalid = Entry(ENTRY_NORMAL, term, index, b"b")
-    except (OverflowError, ValueError):  # a compiled Entry cannot hold the number
+    except TypeError:  # a compiled Entry cannot hold the number
         assert 2**63 in (term, index)
         return
     with pytest.raises(EncodeError):
