@@ -92,6 +92,7 @@ DETERMINISTIC: Final = frozenset(
     {
         "__future__",
         "abc",
+        "bisect",
         "collections",
         "contextlib",
         "dataclasses",
