@@ -70,7 +70,7 @@ test-long: $(VENV)/.ready  ## the slow and the long tests, all random histories,
 	@$(PY) -m tests.io.simulation --minutes $(SIM_MINUTES)
 	@$(PY) -m rafttest lease-search --states 700 --jobs $(JOBS)
 
-check: $(VENV)/.ready  ## lint, format and types, in seconds
+check: $(VENV)/.ready  ## lint, format and types: minutes at first, then seconds
 	@$(VENV)/bin/ruff check $(CODE)
 	@$(VENV)/bin/ruff format --check $(CODE)
 	@said=$$($(VENV)/bin/lint-imports --no-cache) || { echo "$$said"; exit 1; }
