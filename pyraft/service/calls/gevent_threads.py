@@ -8,11 +8,13 @@ from __future__ import annotations
 import _thread
 import sys
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from importlib import import_module
 from selectors import BaseSelector
 from typing import Any
 
+from pyraft.service.calls.gevent_exit import HubThread
 from pyraft.util import native
 
 _kept_loops: list[object] = []
@@ -52,19 +54,32 @@ def start_thread(run: Callable[[], None], name: str) -> None:
         threading.Thread(target=run, name=name, daemon=True).start()
 
 
-def end_hub() -> None:
-    """Under gevent, wait for the greenlets of this native thread, which is ending, and close its hub's descriptors.
+@contextmanager
+def managed_hub() -> Iterator[None]:
+    """Enclose all work of a native thread. Under gevent, end by waiting for its greenlets and destroying its hub.
 
     The workers of the loop's thread pool are such greenlets. If one were left, Python would wait for it at exit.
+    """
+    thread = HubThread(import_module("gevent").get_hub().loop, real_lock) if _is_patched() else None
+    try:
+        yield
+    finally:
+        if _is_patched():
+            thread = thread or HubThread(None, real_lock)  # The program was patched after the thread's start.
+            import_module("gevent").wait()
+            thread.loop = None
+            _destroy_hub()
+            thread.note_end()
+
+
+def _destroy_hub() -> None:
+    """Destroy this thread's hub, and close its descriptors.
 
     If anything else refers to the hub's loop, the descriptors stay open for good. A socket that was opened in this
     thread, as by a logging handler, cannot be closed without that loop. Closing them later would be unsafe, because a
     program that becomes a daemon closes all descriptors, and reuses their numbers.
     """
-    if not _is_patched():
-        return
     gevent = import_module("gevent")
-    gevent.wait()
     hub = gevent.get_hub()
     loop, unshared = hub.loop, object()
     hub.destroy(destroy_loop=False)

@@ -13,7 +13,6 @@ from __future__ import annotations
 import asyncio
 import atexit
 import os
-import sys
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
@@ -22,9 +21,10 @@ from typing import Any
 from pyraft.host import NotServedError
 from pyraft.service.calls.background_loop import BackgroundLoop
 from pyraft.service.calls.callers import R
+from pyraft.service.calls.gevent_exit import is_finalizing
 from pyraft.service.calls.gevent_threads import (
     Signal,
-    end_hub,
+    managed_hub,
     new_selector,
     real_ident,
     real_lock,
@@ -76,7 +76,7 @@ class LoopThread(ABC):
 
     def run(self, work: Callable[[], Coroutine[Any, Any, R]]) -> R:
         """Run `work` as a task, and wait for its result. If the caller is interrupted, the task is cancelled."""
-        if sys.is_finalizing():  # during interpreter shutdown, daemon threads neither run nor start
+        if is_finalizing():  # during interpreter shutdown, daemon threads neither run nor start
             raise NotServedError("the interpreter is shutting down", may_still_happen=False)
         if self._is_stopped:
             raise self._closed_error(may_still_happen=False)
@@ -119,7 +119,7 @@ class LoopThread(ABC):
 
     def stop(self, waits: bool = False) -> None:
         """Stop the thread, unless it belongs to another process or the interpreter is shutting down."""
-        if self.is_inherited or sys.is_finalizing():
+        if self.is_inherited or is_finalizing():
             return
         self._is_stopped = True
         if (loop := self._loop) is None:  # A thread that is starting will see the flag.
@@ -162,7 +162,8 @@ class LoopThread(ABC):
                 return
             finally:
                 made.release()
-            self._serve(loop)
+            with managed_hub():  # The hub ends last, so that no caller waits for a running look-up.
+                self._serve(loop)
 
         with self._starting:
             if self._loop is None:
@@ -187,7 +188,6 @@ class LoopThread(ABC):
             loop.close()
             for signal in list(self._waiting):
                 self._wake(signal)
-            end_hub()  # This comes last, so that no caller waits for a running look-up.
 
     def _error_of(self, task: asyncio.Task[R]) -> BaseException | None:
         if not task.cancelled():

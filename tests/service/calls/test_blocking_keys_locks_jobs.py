@@ -609,7 +609,6 @@ if not (child := os.fork()):
 assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 50
 client.close()
 connect(None, sys.argv[1]).kv.get("a")
-print("finished", flush=True)
 """
 
 
@@ -619,7 +618,4 @@ def test_gevent_greenlets_can_share_one_blocking_client(node):
     done = subprocess.run(
         [sys.executable, "-c", GREENLETS, node.address], capture_output=True, text=True, timeout=60, check=False
     )
-    assert done.stdout == "finished\n", (done.returncode, done.stderr)
-    if done.returncode < 0 and sys.version_info < (3, 11, 3):
-        pytest.xfail("under gevent, Python 3.11.2 sometimes crashes while it exits after using a blocking client")
     assert (done.returncode, done.stderr) == (0, "")

@@ -119,6 +119,79 @@ def test_a_socket_that_was_opened_in_the_clients_thread_outlives_the_client_unde
     assert output_of(UNDER_GEVENT + KEPT_SOCKETS, app) == "late\n"
 
 
+LATE_WAKE_UP = """
+import gevent, os
+
+class SlowFinalization:
+    def __del__(self, sleep=monkey.get_original("time", "sleep"), listdir=os.listdir, write=os.write):
+        sleep(0.2)
+        write(1, b"%d threads" % len(listdir("/proc/self/task")))
+
+async def keep_waking(_):
+    gevent.spawn(lambda: [gevent.sleep(0.01) for _ in range(10_000)])
+
+client, sys.slow = connect(addresses=sys.argv[1]), SlowFinalization()
+client.run(keep_waking)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform != "linux", reason="counts the threads in /proc")
+@pytest.mark.parametrize("last_line", ["pass", "client.close()", "del client"])
+def test_finalization_does_not_end_the_clients_thread_inside_a_gevent_greenlet(app, last_line):
+    # Ending it there crashes only sometimes, so this checks the cause.
+    pytest.importorskip("gevent")
+    assert output_of(UNDER_GEVENT + LATE_WAKE_UP + last_line, app) == "2 threads"
+
+
+SLOW_HUB_END = """
+from gevent.hub import Hub
+
+def destroy_slowly(hub, destroy=Hub.destroy, **options):
+    has_begun.append(True)
+    wait_until(lambda: is_exiting)
+    time.sleep(0.05)
+    destroy(hub, **options)
+    print("destroyed")
+
+Hub.destroy, has_begun, is_exiting = destroy_slowly, [], False
+with connect(addresses=sys.argv[1]) as client:
+    client.kv.get("a")
+wait_until(lambda: has_begun)
+is_exiting = True
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.version_info >= (3, 14), reason="this Python blocks daemon threads safely")
+def test_the_exit_waits_for_a_closed_client_that_is_destroying_its_gevent_hub(app):
+    pytest.importorskip("gevent")
+    assert output_of(UNDER_GEVENT + SLOW_HUB_END, app) == "destroyed\n"
+
+
+EARLY_HANDLER = """
+import atexit
+atexit.register(lambda: print(client.kv.get("absent", "handler")))
+"""
+
+LATE_DESTRUCTOR = """
+class Argument:
+    def __del__(self):
+        print(client.kv.get("absent", "destructor"))
+
+client = connect(addresses=sys.argv[1].replace("localhost", "127.0.0.1"))
+client.kv.get("a")
+atexit.register(id, Argument())
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("last_line", ["pass", "atexit._run_exitfuncs(); client.kv.get('a')"])
+def test_a_client_serves_all_exit_handlers_and_the_destructors_of_their_arguments_under_gevent(app, last_line):
+    pytest.importorskip("gevent")
+    assert output_of(EARLY_HANDLER + UNDER_GEVENT + LATE_DESTRUCTOR + last_line, app) == "handler\ndestructor\n"
+
+
 @contextmanager
 def tasks_are_freed_on_the_loop(loop, *functions):
     """Check the new tasks of these functions. Freed in the caller's thread, a task can swallow a Ctrl-C.
