@@ -51,7 +51,8 @@ class HubThread:
     def _park(self) -> None:
         if self.loop is not None:
             # No bytecode may run between the two calls, or the thread could lose the GIL there and wake too late.
-            list(map(operator.call, (self.running.release, self._never_released.acquire)))
+            calls: list[Callable[[], object]] = [self.running.release, self._never_released.acquire]
+            list(map(operator.call, calls))
 
 
 class _ParksWhenFreed:
