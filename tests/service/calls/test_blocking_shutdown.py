@@ -122,16 +122,23 @@ def test_a_socket_that_was_opened_in_the_clients_thread_outlives_the_client_unde
 LATE_WAKE_UP = """
 import gevent, os
 
+native_sleep = monkey.get_original("time", "sleep")
+
 class SlowFinalization:
-    def __del__(self, sleep=monkey.get_original("time", "sleep"), listdir=os.listdir, write=os.write):
+    def __del__(self, sleep=native_sleep, listdir=os.listdir, write=os.write):
         sleep(0.2)
         write(1, b"%d threads" % len(listdir("/proc/self/task")))
 
-async def keep_waking(_):
-    gevent.spawn(lambda: [gevent.sleep(0.01) for _ in range(10_000)])
+def keep_waking():
+    while True:
+        native_sleep(0.01)
+        gevent.sleep(0)
+
+async def start_greenlet(_):
+    gevent.spawn(keep_waking)
 
 client, sys.slow = connect(addresses=sys.argv[1]), SlowFinalization()
-client.run(keep_waking)
+client.run(start_greenlet)
 """
 
 
