@@ -12,7 +12,7 @@ import os
 import sys
 import time
 from collections.abc import Callable
-from threading import Lock
+from threading import Lock, get_native_id
 from typing import Any
 
 _PARK_SECONDS = 1.0
@@ -22,8 +22,12 @@ _hub_threads: set[HubThread] = set()
 
 
 def is_finalizing() -> bool:
-    """Like `sys.is_finalizing`, but already true when the threads are parked."""
-    return _ParksWhenFreed.has_begun or sys.is_finalizing()
+    """Like `sys.is_finalizing`, but already true in the thread that parks the others.
+
+    A call from any other thread blocks. If it failed, that thread could be printing when Python stops it, which aborts.
+    """
+    parker = _ParksWhenFreed.native_id
+    return sys.is_finalizing() or (parker is not None and parker == get_native_id())
 
 
 class HubThread:
@@ -56,11 +60,14 @@ class HubThread:
 
 
 class _ParksWhenFreed:
-    has_begun = False
+    native_id: int | None = None
+    """The thread that has begun to park the others."""
 
     def __del__(self) -> None:
         threads = [thread for thread in _hub_threads.copy() if thread.process == os.getpid()]
-        _ParksWhenFreed.has_begun = bool(threads)
+        if not threads:
+            return
+        _ParksWhenFreed.native_id = get_native_id()
         for thread in threads:
             thread.ask_to_park()
         deadline = time.monotonic() + _PARK_SECONDS

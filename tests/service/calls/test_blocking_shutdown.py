@@ -176,6 +176,37 @@ def test_the_exit_waits_for_a_closed_client_that_is_destroying_its_gevent_hub(ap
     assert output_of(UNDER_GEVENT + SLOW_HUB_END, app) == "destroyed\n"
 
 
+CALLS_DURING_PARKING = """
+import asyncio, os
+from pyraft.service import NotServedError
+
+def call(caller):
+    try:
+        client.run(lambda _: asyncio.sleep(0))
+    except NotServedError:
+        os.write(1, caller + b" refused")
+
+class FreedAfterParking:
+    def __del__(self):
+        may_call.release()
+        monkey.get_original("time", "sleep")(0.3)
+        call(b"main thread")
+
+client, may_call = connect(addresses=sys.argv[1]), monkey.get_original("_thread", "allocate_lock")()
+call(b"first call")
+may_call.acquire()
+monkey.get_original("_thread", "start_new_thread")(lambda: may_call.acquire() and call(b"other thread"), ())
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.version_info >= (3, 14), reason="this Python blocks daemon threads safely")
+def test_a_client_that_is_parked_under_gevent_refuses_only_the_exiting_threads_calls(app):
+    pytest.importorskip("gevent")
+    last_handler = "import atexit; atexit.register(lambda: atexit.register(id, FreedAfterParking()))"
+    assert output_of(last_handler + UNDER_GEVENT + CALLS_DURING_PARKING, app) == "main thread refused"
+
+
 EARLY_HANDLER = """
 import atexit
 atexit.register(lambda: print(client.kv.get("absent", "handler")))
