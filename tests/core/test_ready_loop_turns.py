@@ -82,6 +82,27 @@ def test_failure_in_a_tick_during_a_write_is_raised_once_unless_the_node_is_remo
     assert (lone.driven.has_failed(), lone.app.calls) == (True, ["persist"])
 
 
+def test_the_proxy_of_a_failed_node_gets_no_more_ticks() -> None:
+    class Counting:
+        def __init__(self, raw):
+            self.raw = raw
+
+        def __getattr__(self, name):
+            return getattr(self.raw, name)
+
+        def tick(self, count=1):
+            ticks.append(count)
+            self.raw.tick(count)
+
+    loop, log, logger, ticks = ReadyLoop(), storage_of(FOUNDERS, ()), Breaking(), []
+    driven = loop.add(Counting(RawNode(config_of(1, log, logger=logger))), log, App())
+    loop.tick(1)
+    logger.is_broken = True
+    driven.receive([heartbeat(2)])
+    loop.tick(2)
+    assert (driven.has_failed(), ticks) == (True, [1])
+
+
 def test_failure_in_receive_is_raised_by_the_next_run_although_a_write_is_unfinished() -> None:
     logger = Breaking()
     lone = Lone(DurableApp(), logger=logger)
