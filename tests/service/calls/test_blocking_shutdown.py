@@ -176,6 +176,32 @@ def test_the_exit_waits_for_a_closed_client_that_is_destroying_its_gevent_hub(ap
     assert output_of(UNDER_GEVENT + SLOW_HUB_END, app) == "destroyed\n"
 
 
+STUCK_THREAD = """
+import gevent
+
+def block_the_thread():
+    wait_until(lambda: is_closed)
+    is_stuck.append(True)
+    monkey.get_original("time", "sleep")(1000)
+
+async def start_greenlet(_):
+    gevent.spawn(block_the_thread)
+
+is_closed, is_stuck = False, []
+with connect(addresses=sys.argv[1]) as client:
+    client.run(start_greenlet)
+is_closed = True
+wait_until(lambda: is_stuck)
+print(is_stuck)
+"""
+
+
+@pytest.mark.slow
+def test_a_program_exits_although_a_gevent_greenlet_blocks_its_closed_clients_thread(app):
+    pytest.importorskip("gevent")
+    assert output_of(UNDER_GEVENT + STUCK_THREAD, app) == "[True]\n"
+
+
 CALLS_DURING_PARKING = """
 import asyncio, os
 from pyraft.service import NotServedError
@@ -191,6 +217,7 @@ class FreedAfterParking:
         may_call.release()
         monkey.get_original("time", "sleep")(0.3)
         call(b"main thread")
+        client.close()
 
 client, may_call = connect(addresses=sys.argv[1]), monkey.get_original("_thread", "allocate_lock")()
 call(b"first call")
