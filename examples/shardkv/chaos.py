@@ -84,13 +84,13 @@ def main(arguments: list[str]) -> int:
     add = parser.add_argument
     add("--seconds", type=float, default=60.0, help="duration of the test (%(default)s)")
     add("--clients", type=int, default=8, help="number of clients, each with one request at a time (%(default)s)")
-    add("--hosts", type=int, default=3)
-    add("--groups", type=int, default=4)
+    add("--hosts", type=int, default=3, help="number of nodes (%(default)s)")
+    add("--groups", type=int, default=4, help="number of shard groups (%(default)s)")
     add("--kill-every", type=float, default=10.0, help="seconds between kills; 0 for none (%(default)s)")
     add("--move-every", type=float, default=0.2, help="seconds between moves of a slot (%(default)s)")
     add("--seed", type=int, default=1, help="seed for choosing moves and kills; timing still varies")
-    add("--port", type=int, default=8401)
-    add("--peer-port", type=int, default=9401)
+    add("--port", type=int, default=8401, help="first client port (%(default)s)")
+    add("--peer-port", type=int, default=9401, help="first peer port (%(default)s)")
     add(
         "--data-dir",
         type=argument(typed_path),

@@ -39,11 +39,11 @@ def main(arguments: list[str]) -> int:
     add("--bytes", type=size, default="1GiB", help="total size of all values (%(default)s)")
     add("--value-bytes", type=size, default="4KiB", help="size of each value (%(default)s)")
     add("--clients", type=int, default=256, help="number of clients, each with one request at a time (%(default)s)")
-    add("--groups", type=int, default=4)
+    add("--groups", type=int, default=4, help="number of shard groups (%(default)s)")
     add("--most-memory", type=size, default="400MiB", help="maximum memory that a node may use (%(default)s)")
     add("--most-seconds", type=float, default=10.0, help="maximum time until a killed node serves again (%(default)s)")
-    add("--port", type=int, default=8601)
-    add("--peer-port", type=int, default=9601)
+    add("--port", type=int, default=8601, help="first client port (%(default)s)")
+    add("--peer-port", type=int, default=9601, help="first peer port (%(default)s)")
     add(
         "--data-dir",
         type=argument(typed_path),

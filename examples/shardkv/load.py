@@ -39,12 +39,12 @@ def main(arguments: list[str]) -> int:
     parser = ArgumentParser(prog="shardkv load", description=__doc__.partition("\n")[0])
     add = parser.add_argument
     add("--seconds", type=float, default=3.0, help="duration of each measurement (%(default)s)")
-    add("--rounds", type=int, default=5)
+    add("--rounds", type=int, default=5, help="how often each measurement is made (%(default)s)")
     add("--clients", type=int, default=1024, help="number of clients, each with one request at a time (%(default)s)")
-    add("--hosts", type=int, default=3)
-    add("--groups", type=int, default=4)
-    add("--port", type=int, default=8501)
-    add("--peer-port", type=int, default=9501)
+    add("--hosts", type=int, default=3, help="number of nodes (%(default)s)")
+    add("--groups", type=int, default=4, help="number of shard groups (%(default)s)")
+    add("--port", type=int, default=8501, help="first client port (%(default)s)")
+    add("--peer-port", type=int, default=9501, help="first peer port (%(default)s)")
     add(
         "--data-dir",
         type=argument(typed_path),

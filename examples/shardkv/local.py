@@ -34,7 +34,12 @@ def main(arguments: list[str]) -> int:
         "--peer-port", type=int, default=9301, help="peer port of node 1; other nodes use the next ports"
     )
     parser.add_argument("--http", type=int, help=f"port of a page with the map; 0 for none ({_PAGE_PORT})")
-    parser.add_argument("--data-dir", type=argument(typed_path), default=Path("shardkv-local"))
+    parser.add_argument(
+        "--data-dir",
+        type=argument(typed_path),
+        default=Path("shardkv-local"),
+        help="directory for the data of all nodes (%(default)s)",
+    )
     settings.add_kinds(parser)
     given = parser.parse_args(arguments)
     if not 1 <= given.hosts <= MAX_HOSTS or given.groups < 1:

@@ -114,7 +114,7 @@ def _parser() -> ArgumentParser:
         metavar="FILE",
         help="a separate certificate for gRPC; needs --grpc-key",
     )
-    add("--grpc-key", type=argument(typed_path), metavar="FILE")
+    add("--grpc-key", type=argument(typed_path), metavar="FILE", help="the private key of --grpc-cert")
     add(
         "--grpc-ca",
         type=argument(typed_path),
