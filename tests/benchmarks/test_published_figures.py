@@ -75,6 +75,9 @@ def test_documented_throughputs_match_the_medians_of_the_stored_benchmark_result
 @pytest.mark.parametrize(
     "load", ["own_loop / dragonboat: propose", "host / dragonboat: propose", "raftexample / etcd: put"]
 )
-def test_readme_speed_ratios_to_etcd_and_dragonboat_match_the_stored_benchmark_results(load):
+def test_readme_chart_shows_the_stored_speed_ratios_to_etcd_and_dragonboat(load):
+    assert "(benchmarks/results/versus.svg)" in README
+    chart = (RESULTS / "versus.svg").read_text(encoding="utf-8")
     callers = ("1", "256") if "etcd" in load else ("1", "256", "1,024")
-    assert cells(f"{VERSUS[f'{load} {count}'].ratio:.1f}" for count in callers) in README
+    for count in callers:
+        assert f"<!-- {VERSUS[f'{load} {count}'].ratio:.2f} -->" in chart  # Matplotlib names each text in a comment.
