@@ -10,6 +10,7 @@ import asyncio
 import io
 import json
 import logging
+import math
 import re
 import secrets
 from collections.abc import Callable, Sequence
@@ -37,7 +38,9 @@ CHANNEL_OPTIONS = [
     ("grpc.max_reconnect_backoff_ms", 500),  # Reach a restarted peer soon.
     ("grpc.enable_http_proxy", 0),
 ]
+CALL_SECONDS = 5  # How long a client's request waits for the group.
 ID_BYTES = 16  # A command in the log is a random request id of this length, and then the client's JSON.
+SendQueue = asyncio.Queue[tuple[Message, float]]  # Each message comes with the time at which it expires.
 
 
 def to_json(value: object) -> bytes:
@@ -64,24 +67,32 @@ class Link:
         self.sender = [("sender-bin", to_json([raft.config.id, own_address]))]
         self.channel = grpc.aio.secure_channel(address, grpc.local_channel_credentials(), CHANNEL_OPTIONS)
         self.step = self.channel.unary_unary(f"/{SERVICE}/Step")
-        self.entry_queue: asyncio.Queue[Message] = asyncio.Queue(maxsize=4096)
-        self.control_queue: asyncio.Queue[Message] = asyncio.Queue(maxsize=4096)
+        self.now = asyncio.get_running_loop().time
+        self.entry_queue = SendQueue(maxsize=4096)
+        self.proposal_queue = SendQueue(maxsize=4096)  # In a shared frame, appends would expire with the proposals.
+        self.control_queue = SendQueue(maxsize=4096)  # The rest must not wait behind either of them (rule 13).
         self.failure: str | None = None  # Why the latest frame was lost, if it was.
 
     def send(self, messages: list[Message]) -> None:
-        for message in messages:  # Entries have a queue of their own, so that the rest overtakes them (rule 13).
-            is_for_log = message.type in (MessageType.MsgApp, MessageType.MsgProp)
-            queue = self.entry_queue if is_for_log else self.control_queue
+        for message in messages:
+            match message.type:
+                case MessageType.MsgApp:
+                    queue, expiry = self.entry_queue, math.inf
+                case MessageType.MsgProp:  # Once its caller has given up, it could replace a newer value (rule 12).
+                    queue, expiry = self.proposal_queue, self.now() + CALL_SECONDS
+                case _:
+                    queue, expiry = self.control_queue, math.inf
             try:
-                queue.put_nowait(message)
+                queue.put_nowait((message, expiry))
             except asyncio.QueueFull:  # Never wait for a slow peer (rules 2 and 3).
                 self.raft.report_unreachable(message.to)
 
-    async def run(self, queue: asyncio.Queue[Message]) -> None:
+    async def run(self, queue: SendQueue) -> None:
         while True:  # One batch at a time keeps a queue's messages in order (rule 5).
-            batch = [await queue.get()]
-            batch += [queue.get_nowait() for _ in range(min(queue.qsize(), 100))]
-            await self.deliver(batch)
+            queued = [await queue.get()]
+            queued += [queue.get_nowait() for _ in range(min(queue.qsize(), 100))]
+            if batch := [message for message, expiry in queued if expiry > self.now()]:
+                await self.deliver(batch, max(expiry for _, expiry in queued))  # A frame ends with its youngest.
 
     async def send_snapshot(self, message: Message) -> None:
         """Bypass the queues, so that heartbeats go on. Appends could overtake too, so report on arrival (rule 4)."""
@@ -90,10 +101,11 @@ class Link:
         else:
             self.raft.report_snapshot(message.to, pyraft.SnapshotStatus.SnapshotFailure)
 
-    async def deliver(self, batch: list[Message]) -> bool:
+    async def deliver(self, batch: list[Message], expiry: float = math.inf) -> bool:
         frame = b"".join(len(data).to_bytes(4) + data for data in map(raftpb.encode_message, batch))
+        timeout = min(expiry - self.now(), 300)  # A slow link is not a dead one (rule 12).
         try:
-            await self.step(frame, metadata=self.sender, timeout=300)  # A slow link is not a dead one (rule 12).
+            await self.step(frame, metadata=self.sender, timeout=timeout)
         except grpc.RpcError as error:  # Only its text tells a failed handshake from a peer that is down (rule 9).
             if error.details() != self.failure:
                 self.failure = error.details()
@@ -153,7 +165,7 @@ class Node(pyraft.Duties):
         address = self.members.get(id) or self.senders.get(id, "")
         if address and address not in self.links:
             link = self.links[address] = Link(self.raft, self.address, address)
-            for queue in (link.entry_queue, link.control_queue):
+            for queue in (link.entry_queue, link.proposal_queue, link.control_queue):
                 self.tasks.create_task(link.run(queue))
         return self.links.get(address)
 
@@ -248,7 +260,7 @@ class Node(pyraft.Duties):
                 case _:
                     self.answer(request_id, StatusCode.INVALID_ARGUMENT, "expected a valid put, get or add in JSON")
             self.has_input.set()
-            status, reason = await asyncio.wait_for(outcome, timeout=5)
+            status, reason = await asyncio.wait_for(outcome, timeout=CALL_SECONDS)
         except (pyraft.ProposalDroppedError, pyraft.ReadDroppedError) as error:
             status, reason = StatusCode.UNAVAILABLE, str(error)
             if error.reason is pyraft.DropReason.TOO_LARGE:

@@ -15,6 +15,7 @@ from waiting import until
 
 from pyraft import Config
 from pyraft.io import SqliteStorage
+from raftpb import MessageType, decode_message
 
 grpc = pytest.importorskip("grpc")
 Status = grpc.StatusCode
@@ -27,10 +28,18 @@ async def abort(status, reason):
     raise grpc.aio.AioRpcError(status, None, None, reason)
 
 
+def types_in(frame):
+    while frame:
+        end = 4 + int.from_bytes(frame[:4])
+        yield decode_message(frame[4:end]).type
+        frame = frame[end:]
+
+
 class Group:
     def __init__(self, caplog):
         self.caplog, self.servers, self.refusals = caplog, {}, {}
         self.sync_seconds, self.bytes_per_second, self.is_in_thread = 0, 1e9, False
+        self.cut_off, self.timed_out = None, set()
 
     def server(self, handlers, options):
         def add_secure_port(address, credentials):
@@ -44,9 +53,15 @@ class Group:
         return SimpleNamespace(unary_unary=lambda method: partial(self.carry, address, method))
 
     async def carry(self, address, method, frame, metadata, timeout):
-        seconds = 0.001 + len(frame) / self.bytes_per_second
-        await asyncio.sleep(min(seconds, timeout))
-        if seconds > timeout:
+        """A frame from or to the node that is `cut_off` waits, as it does in TCP."""
+        sender = json.loads(dict(metadata)["sender-bin"])[1]
+        try:
+            async with asyncio.timeout(timeout):
+                while ADDRESSES.get(self.cut_off) in (sender, address):
+                    await asyncio.sleep(0.05)
+                await asyncio.sleep(0.001 + len(frame) / self.bytes_per_second)
+        except TimeoutError:
+            self.timed_out.update(types_in(frame))
             await abort(Status.DEADLINE_EXCEEDED, "too slow")
         if address in self.refusals:
             await abort(Status.UNAVAILABLE, self.refusals[address])
@@ -66,6 +81,12 @@ class Group:
             return json.loads(await self.admit(ADDRESSES[id], "/example.Dict/Call", json.dumps(request).encode()))
         except grpc.RpcError as error:
             return error.code()
+
+    async def begin_put(self, id, key, value, pause):
+        """Return the task of a write, `pause` seconds after its start."""
+        write = asyncio.create_task(self.call(id, "put", key, value))
+        await asyncio.sleep(pause)
+        return write
 
     def logged(self, beginning):
         return [text.removeprefix(beginning) for text in self.caplog.messages if text.startswith(beginning)]
@@ -161,19 +182,76 @@ def test_the_leader_survives_syncs_that_take_most_of_an_election_timeout(play):
     play(scenario)
 
 
-@pytest.mark.parametrize("role", ["leader", "follower"])
-def test_reads_overtake_an_entry_on_a_narrow_link_and_the_entry_still_arrives(play, role):
+@pytest.mark.parametrize(("role", "arrives"), [("leader", True), ("follower", False)])
+def test_reads_overtake_a_write_on_a_narrow_link_and_it_arrives_late_unless_it_is_forwarded(play, role, arrives):
     """The entry takes ten seconds for each hop. A read needs a round of heartbeats."""
 
     async def scenario(group):
         group.bytes_per_second, value = 10_000, "x" * 100_000
-        write = asyncio.create_task(group.call(getattr(group, role), "put", "key", value))
-        await asyncio.sleep(1)
+        write = await group.begin_put(getattr(group, role), "key", value, pause=1)
         assert await group.call(group.follower, "get", "key") == "first"
+        assert not write.done()
         assert await write is Status.DEADLINE_EXCEEDED
         await asyncio.sleep(20)
-        assert await group.call(group.follower, "get", "key") == value
+        assert await group.call(group.follower, "get", "key") == (value if arrives else "first")
         assert group.has_kept_its_leader()
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("count", [1, 250], ids=["one frame", "a backlog"])
+def test_forwarded_writes_that_have_timed_out_do_not_replace_newer_values(play, count):
+    async def scenario(group):
+        group.cut_off, keys = group.follower, [str(key) for key in range(count)]
+        writes = [await group.begin_put(group.follower, key, "old", pause=0.002) for key in keys]
+        assert set(await asyncio.gather(*writes)) == {Status.DEADLINE_EXCEEDED}
+        assert set(await asyncio.gather(*(group.call(group.leader, "put", key, "new") for key in keys))) == {None}
+        await asyncio.sleep(0.1)
+        group.cut_off = None
+        await asyncio.sleep(2)
+        assert set(await asyncio.gather(*(group.call(group.leader, "get", key) for key in keys))) == {"new"}
+
+    play(scenario)
+
+
+def test_a_forwarded_write_outlasts_an_older_one_in_its_frame(play):
+    """The first write holds up the queue for five seconds, so the other two share the next frame."""
+
+    async def scenario(group):
+        group.cut_off = group.follower
+        writes = [await group.begin_put(group.follower, "key", "", pause) for pause in (0.2, 0.6, 4.6)]
+        group.cut_off = None
+        assert await asyncio.gather(*writes) == [Status.DEADLINE_EXCEEDED, Status.DEADLINE_EXCEEDED, None]
+
+    play(scenario)
+
+
+def test_a_write_that_has_expired_in_the_queue_does_not_travel_with_a_younger_one(play):
+    """The old write waits behind another, and a stall of the event loop lets it expire before it is taken."""
+
+    async def scenario(group):
+        group.cut_off = group.follower
+        writes = [await group.begin_put(group.follower, "key", "old", pause) for pause in (0.1, 0.7)]
+        young = await group.begin_put(group.follower, "other", "", pause=4.1)
+        asyncio.get_running_loop().hold_up(0.3)
+        await asyncio.sleep(0.1)
+        group.cut_off = None
+        assert await asyncio.gather(*writes, young) == [Status.DEADLINE_EXCEEDED, Status.DEADLINE_EXCEEDED, None]
+        assert await group.call(group.leader, "get", "key") == "first"
+
+    play(scenario)
+
+
+def test_proposals_for_the_old_leader_do_not_shorten_the_deadline_of_the_new_leaders_appends(play):
+    async def scenario(group):
+        group.cut_off = group.leader
+        followers = [id for id in ADDRESSES if id != group.leader]
+        writes = [await group.begin_put(id, "key", "x" * 40_000, pause=0.05) for id in followers * 3]
+        await asyncio.sleep(3.7)
+        assert not group.has_kept_its_leader()
+        group.cut_off, group.bytes_per_second = None, 10_000
+        await asyncio.gather(*writes, asyncio.sleep(10))
+        assert group.timed_out == {MessageType.MsgProp}
 
     play(scenario)
 
