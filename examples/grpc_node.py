@@ -23,6 +23,7 @@ from grpc import StatusCode
 
 import pyraft
 import raftpb
+from pyraft.host.support import raise_open_files_limit
 from pyraft.io import SqliteStorage
 from raftpb import Entry, Message, MessageType
 
@@ -69,7 +70,7 @@ class Link:
         self.step = self.channel.unary_unary(f"/{SERVICE}/Step")
         self.now = asyncio.get_running_loop().time
         self.entry_queue = SendQueue(maxsize=4096)
-        self.proposal_queue = SendQueue(maxsize=4096)  # In a shared frame, appends would expire with the proposals.
+        self.proposal_queue = SendQueue(maxsize=4096)  # A frame has one deadline, and appends need a longer one.
         self.control_queue = SendQueue(maxsize=4096)  # The rest must not wait behind either of them (rule 13).
         self.failure: str | None = None  # Why the latest frame was lost, if it was.
 
@@ -308,5 +309,6 @@ if __name__ == "__main__":
         parser.error(f"expected {flags.address} as address number {flags.id} of --founders")
     logging.basicConfig(format=f"%(asctime)s %(levelname)s node {flags.id}: %(message)s")
     logger.setLevel(logging.INFO)
+    raise_open_files_limit(10_240)  # Each client takes a descriptor, and the node stops if none is left for a snapshot.
     with suppress(KeyboardInterrupt):
         asyncio.run(serve(**vars(flags)))

@@ -9,7 +9,7 @@ import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from itertools import count
 from pathlib import Path
 
@@ -224,3 +224,21 @@ def test_three_node_script_of_the_transport_guide_reads_back_the_value_it_wrote(
     script = re.sub(r":710(\d)", lambda match: f":{ports[int(match[1]) - 1]}", script)
     environment = os.environ | {"PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"}
     assert subprocess.check_output(["bash", "-c", script], cwd=tmp_path, env=environment, timeout=120) == b"green\n"
+
+
+@pytest.mark.posix
+def test_idle_clients_beyond_the_inherited_limit_on_open_files_leave_room_for_a_snapshot(tmp_path, monkeypatch):
+    limit = "import resource as r; r.setrlimit(r.RLIMIT_NOFILE, (64, r.getrlimit(r.RLIMIT_NOFILE)[1]))"
+    monkeypatch.setitem(globals(), "OBSERVED", limit + OBSERVED)
+    options = [("grpc.use_local_subchannel_pool", 1), ("grpc.enable_http_proxy", 0)]
+    with Cluster(tmp_path, founders=1) as cluster, ExitStack() as clients:
+        address = cluster.addresses[1]
+        cluster.launch(1)
+        cluster.call(1, "put", "key", "")
+        channel = clients.enter_context(grpc.secure_channel(address, grpc.local_channel_credentials(), options))
+        call = channel.unary_unary("/example.Dict/Call")
+        assert call(b'["get", "absent"]', timeout=SECONDS) == b"null"
+        for _ in range(80):
+            clients.enter_context(socket.create_connection(("127.0.0.1", int(address.rpartition(":")[2]))))
+        for _ in range(70):  # A snapshot is due after 64 MiB.
+            assert call(json.dumps(["put", "key", "x" * (1 << 20)]).encode(), timeout=SECONDS) == b"null"

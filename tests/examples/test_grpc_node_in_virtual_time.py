@@ -214,6 +214,21 @@ def test_forwarded_writes_that_have_timed_out_do_not_replace_newer_values(play, 
     play(scenario)
 
 
+def test_a_leader_that_was_cut_off_passes_on_no_writes_that_have_timed_out(play):
+    async def scenario(group):
+        group.cut_off = group.leader
+        followers = [id for id in ADDRESSES if id != group.leader]
+        writes = [await group.begin_put(id, "key", "old", pause=0.1) for id in followers * 2]
+        assert set(await asyncio.gather(*writes)) == {Status.DEADLINE_EXCEEDED}
+        assert await group.call(group.follower, "put", "key", "new") is None
+        await asyncio.sleep(5)
+        group.cut_off = None
+        await asyncio.sleep(2)
+        assert await group.call(group.follower, "get", "key") == "new"
+
+    play(scenario)
+
+
 def test_a_forwarded_write_outlasts_an_older_one_in_its_frame(play):
     """The first write holds up the queue for five seconds, so the other two share the next frame."""
 
