@@ -38,6 +38,7 @@ from pyraft.io.joining import joined
 from pyraft.io.network import Network
 from pyraft.io.nodes import AnyNode, has_failed, raw_of, storage_of
 from pyraft.io.storage import SqliteStorage
+from pyraft.util.leftover_cancels import time_limit
 from raftpb import Message, MessageType, Snapshot
 from raftpb.enums import ENTRY_NORMAL, MSG_APP, MSG_APP_RESP, MSG_PROP, MSG_READ_INDEX, MSG_VOTE_RESP
 
@@ -399,7 +400,7 @@ class Transport:
     async def _wait(self, timeout: float | None) -> None:
         await asyncio.sleep(0)
         with suppress(TimeoutError):
-            async with asyncio.timeout(timeout):
+            async with time_limit(timeout):
                 await self._woken.wait()
         if not self._is_closed:
             self._woken.clear()
@@ -449,10 +450,10 @@ class Transport:
 
     async def _take_ready(self, node: Node, due: float) -> Ready | None:
         """Wait for a Ready. Return None at the time `due`, or when the transport is closed."""
-        timeout = asyncio.timeout_at(due)
-        self._ready_timeouts.add(timeout)
         try:
-            async with timeout:
+            async with time_limit(None) as timeout:
+                self._ready_timeouts.add(timeout)
+                timeout.reschedule(due)
                 return await node.ready()
         except TimeoutError:
             return None

@@ -5,8 +5,7 @@ Nobody wants that task to end, but it looks so: to our loops, and before Python 
 
 import asyncio
 import sys
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from types import TracebackType
 from typing import Final
 
 __all__ = ["clear_leftover_cancels", "comes_from_cancellation", "time_limit"]
@@ -34,21 +33,36 @@ def comes_from_cancellation(error: BaseException) -> bool:
     return False
 
 
-@asynccontextmanager
-async def _timeout_of_3_11_3(delay: float | None) -> AsyncIterator[asyncio.Timeout]:
+def _count_cancel_requests() -> int:
     task = asyncio.current_task()
     assert task is not None
-    leftovers, timeout = task.cancelling(), asyncio.timeout(delay)
-    try:
-        async with timeout:
-            yield timeout
-    except asyncio.CancelledError as cancellation:
-        if task.cancelling() > leftovers or not timeout.expired():
-            raise
-        raise TimeoutError from cancellation
-    finally:
-        del task, timeout  # The task keeps its error, and that keeps this frame: a reference cycle.
+    return task.cancelling()
 
 
-time_limit: Final = asyncio.timeout if sys.version_info >= (3, 11, 3) else _timeout_of_3_11_3
+class _BackportedTimeout:
+    """The `asyncio.timeout` of Python 3.11.3, which ignores the cancel requests from before its block.
+
+    It is a class because `loop.shutdown_asyncgens` would close an async generator under a task that still waits.
+    """
+
+    def __init__(self, delay: float | None) -> None:
+        self._timeout = asyncio.timeout(delay)
+
+    async def __aenter__(self) -> asyncio.Timeout:
+        self._leftovers = _count_cancel_requests()
+        return await self._timeout.__aenter__()
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        try:
+            await self._timeout.__aexit__(kind, error, traceback)  # This withdraws the timeout's own request.
+            was_interrupted = kind is asyncio.CancelledError and self._timeout.expired()
+            if was_interrupted and _count_cancel_requests() <= self._leftovers:
+                raise TimeoutError from error
+        finally:
+            del self._timeout  # It keeps the task, whose error keeps this frame: a reference cycle.
+
+
+time_limit: Final = asyncio.timeout if sys.version_info >= (3, 11, 3) else _BackportedTimeout
 """An `asyncio.timeout` that raises TimeoutError despite earlier cancel requests. Use it in the application's tasks."""
