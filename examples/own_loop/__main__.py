@@ -15,6 +15,7 @@ from typing import Final
 from aiohttp import web
 
 from pyraft import RaftError
+from pyraft.host.support import raise_open_files_limit
 from pyraft.processes import on_stop
 
 from .http_api import make_application
@@ -24,6 +25,8 @@ from .startup import running_node
 
 _GOODBYE_SECONDS: Final = 3.0
 """How long a removed node keeps running, because members that have not applied its removal may need its vote."""
+_OPEN_FILES: Final = 10_240
+"""Each client takes a file descriptor, and the node stops if none is left for a snapshot. macOS may grant no more."""
 
 
 def parse_flags() -> argparse.Namespace:
@@ -78,6 +81,7 @@ def main() -> None:
     """Run a node, on uvloop if that is installed. SIGTERM stops it as Ctrl-C does."""
     flags = parse_flags()
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
+    raise_open_files_limit(_OPEN_FILES)
     loop = import_module("uvloop" if find_spec("uvloop") else "asyncio").new_event_loop()
     serving = loop.create_task(serve(flags))
     on_stop(loop, serving.cancel)

@@ -4,6 +4,8 @@ import shutil
 import signal
 import socket
 import sys
+from contextlib import ExitStack, closing
+from http.client import HTTPConnection
 
 import pytest
 from own_loop_processes import SOURCE, Processes
@@ -80,3 +82,23 @@ def test_file_in_place_of_a_directory_exits_1_and_is_named_in_the_error(tmp_path
         nodes.spawn(1, flag, tmp_path / "a-file")
         assert nodes.exit_code(1) == 1
         assert "a-file" in nodes.log(1).splitlines()[-1]
+
+
+@pytest.mark.slow
+@pytest.mark.posix
+def test_node_serves_more_idle_clients_than_its_inherited_limit_on_open_files_allows(tmp_path):
+    (tmp_path / "limited.py").write_text(
+        "from resource import RLIMIT_NOFILE, getrlimit, setrlimit\n"
+        "import sys\n"
+        f"sys.path.insert(0, {str(SOURCE.parents[1])!r})\n"
+        "from examples.own_loop.__main__ import main\n"
+        "setrlimit(RLIMIT_NOFILE, (64, getrlimit(RLIMIT_NOFILE)[1]))\n"
+        "main()\n"
+    )
+    with Processes(tmp_path, 1) as nodes, ExitStack() as clients:
+        nodes.start(1, module="limited", cwd=tmp_path)
+        assert nodes.request(1, "PUT", "/key", b"value")[0] == 204
+        for _ in range(80):
+            client = clients.enter_context(closing(HTTPConnection("127.0.0.1", nodes.http_ports[1], timeout=20)))
+            client.request("GET", "/key")
+            assert client.getresponse().read() == b"value"

@@ -202,3 +202,17 @@ def test_concurrent_reads_share_one_read_index_request_unless_they_begin_after_i
             assert len(tags) == 2
 
     asyncio.run(scenario())
+
+
+def test_every_answer_to_a_read_forbids_caching(tmp_path):
+    async def main():
+        async with (
+            running_node(1, addresses(1), tmp_path) as node,
+            test_utils.TestClient(test_utils.TestServer(make_application(node))) as client,
+        ):
+            await node.put(b"/key", b"value", b"")
+            for path, status in {"/key": 200, "/absent": 404}.items():
+                async with client.get(path) as response:
+                    assert (response.status, response.headers.get("Cache-Control")) == (status, "no-store")
+
+    asyncio.run(main())
