@@ -24,7 +24,11 @@ def test_refused_conf_change_carries_the_proposed_change(change):
 
 @pytest.mark.parametrize(
     ("takes_ready", "is_asynchronous", "cause"),
-    [(True, False, "waits for advance()"), (False, False, "is not applied"), (True, True, "is not applied")],
+    [
+        (True, False, "waits for advance() or LogWrite.finish()"),
+        (False, False, "is not applied"),
+        (True, True, "is not applied"),
+    ],
 )
 def test_refused_campaign_logs_its_cause(takes_ready, is_asynchronous, cause, caplog):
     logger = logging.getLogger("pyraft")

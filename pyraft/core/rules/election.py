@@ -39,7 +39,11 @@ def hup(r: Raft, invited: bool) -> CampaignRefusal | None:
         return CampaignRefusal.LEASE_MAY_RUN if r.promise.leader == NONE_ID else CampaignRefusal.LEASE_PROMISED
     if _has_unapplied_conf_change(r):
         if r.log.has_handed_out() and not r.async_storage_writes:
-            r.logger.warning("%x: cannot campaign at term %d: the last Ready still waits for advance()", r.id, r.term)
+            r.logger.warning(
+                "%x: cannot campaign at term %d: the last Ready still waits for advance() or LogWrite.finish()",
+                r.id,
+                r.term,
+            )
         else:
             r.logger.warning("%x: cannot campaign at term %d: a membership change is not applied", r.id, r.term)
         return CampaignRefusal.UNAPPLIED_CONF_CHANGE
