@@ -42,7 +42,7 @@ def compare_hash_seeds(load: Callable[[], Program], one: LoopSeed) -> Violation 
     with ThreadPoolExecutor() as pool:
         first, second = pool.map(run, hash_seeds)
     if first is None or second is None or not (first.entries and second.entries):
-        return f"{_NOT_TRIED}a new process could not run the program, or could not pickle its state."
+        return f"{_NOT_TRIED}a new process could not run the program in {HANG_SECONDS:g} s, or pickle its state."
     if (difference := _find_difference(first, second)) is None:
         return None
     if (again := run(hash_seeds[0])) is None or _find_difference(first, again) is not None:

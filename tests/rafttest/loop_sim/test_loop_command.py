@@ -83,7 +83,7 @@ def test_summary_lists_skipped_checks(capsys):
     [
         (HashesInApply, 1, "seed 1 violates equal-states: At index 1, state['order'] is "),
         (DiffersByProcess, 0, "unchecked: No second hash seed was tried, because the state differs"),
-        (FailsWithAHashSeed, 0, "unchecked: No second hash seed was tried, because a new process could not"),
+        (FailsWithAHashSeed, 0, "hash seed was tried, because a new process could not run the program in 20 s"),
     ],
 )
 def test_rerun_with_another_pythonhashseed_fails_a_program_only_if_its_state_depends_on_hashing(
