@@ -23,9 +23,11 @@ def make_application(node: Node) -> web.Application:
 
     async def get(request: web.Request) -> web.Response:
         value = await node.get(_key(request))
-        if value is None:
-            return web.Response(status=404, text="there is no such key\n")
-        return web.Response(body=value)
+        response = (
+            web.Response(status=404, text="there is no such key\n") if value is None else web.Response(body=value)
+        )
+        response.headers["Cache-Control"] = "no-store"  # A proxy would serve stale reads from its copy, even of a 404.
+        return response
 
     async def add_member(request: web.Request) -> web.Response:
         address = await request.read()
@@ -37,7 +39,6 @@ def make_application(node: Node) -> web.Application:
         return web.Response(status=204)
 
     application = web.Application(client_max_size=MAX_VALUE_BYTES, middlewares=[_explain_errors])
-    application.on_response_prepare.append(_forbid_caching)
     for method, handler in {"PUT": put, "GET": get, "POST": add_member, "DELETE": remove_member}.items():
         application.router.add_route(method, "/{path:(?s:.*)}", handler)
     return application
@@ -53,11 +54,6 @@ async def _explain_errors(request: web.Request, handler: Handler) -> web.StreamR
         return web.Response(status=409, text=f"{error}\n")
     except UnavailableError as error:
         return web.Response(status=504 if error.may_still_happen else 503, text=f"{error}\n")
-
-
-async def _forbid_caching(request: web.Request, response: web.StreamResponse) -> None:
-    """Keep a proxy from answering later reads with this response, which may be stale by then. Even a 404 can be."""
-    response.headers["Cache-Control"] = "no-store"
 
 
 def _key(request: web.Request) -> bytes:
