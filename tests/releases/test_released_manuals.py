@@ -24,7 +24,7 @@ from manuals import (
     pages_of,
     text_of,
 )
-from released_code import RELEASES, V0_4, V0_5, V0_6, V0_11, cases_since, since, source_of, variant
+from released_code import RELEASES, V0_4, V0_5, V0_6, V0_11, V0_12, cases_since, since, source_of, variant
 from waiting import blocking_until
 
 import pyraft.admin
@@ -62,7 +62,7 @@ def test_every_python_block_of_every_released_manual_is_run_or_checked():
         for number, block in enumerate(blocks_of(release, page))
     }
     assert [place for place, block in blocks.items() if block not in run | checked] == []
-    assert (len(blocks), len(run), len(checked)) == (1071, 259, 8)
+    assert (len(blocks), len(run), len(checked)) == (1185, 265, 8)
 
 
 def test_manual_programs_import_the_pyraft_that_is_under_test(reader):
@@ -77,6 +77,8 @@ def test_example_program_in_an_old_releases_manual_still_runs_and_prints_its_rec
         reader.save(name, blocks_of(program.release, program.page)[number])
     if program.page == "docs/traces.md" and program.release not in since(V0_5):
         reader.save("election.txt", fences_of(program.release, program.page, "text")[0].code)
+    if program.page == "docs/traces.md" and program.release in since(V0_12):
+        reader.save_block(fences_of(program.release, program.page, "text")[0])
     earlier = program.follows.blocks() if program.follows else []
     reader.save("program.py", "\n".join([program.before, *earlier, *program.blocks(), program.after]))
     printed = reader.run(RUNNER, "program.py", program.clock)

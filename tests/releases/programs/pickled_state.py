@@ -1,4 +1,4 @@
-"""Pickle a leader's state, or load it, and print how the leader continues: `pickled_state.py save|load FILE`."""
+"""Pickle a leader's states, or load them, and print how the leader continues: `pickled_state.py save|load FOLDER`."""
 
 import pickle
 import sys
@@ -26,7 +26,18 @@ def settle(node):
     return commands
 
 
-action, file = sys.argv[1], Path(sys.argv[2])
+def save_or_load(node, name):
+    """Return the node that continues."""
+    if action == "save":
+        (folder / name).write_bytes(pickle.dumps(node.export_state()))
+        return node
+    state = pickle.loads((folder / name).read_bytes())
+    assert repr(state).startswith("CoreState(")
+    assert pickle.loads(pickle.dumps(state)) == state
+    return RawNode.from_state(config, state)
+
+
+action, folder = sys.argv[1], Path(sys.argv[2])
 log = MemoryStorage()
 config = Config(id=1, storage=log, logger=NullLogger(), random=Random(1))
 node = RawNode(config)
@@ -38,11 +49,13 @@ settle(node)
 if action == "save":  # These two entries are only in the pickle, and not in the log.
     node.propose(b"before")
     node.propose_conf_change(ConfChange(type=ConfChangeType.ConfChangeAddLearnerNode, node_id=2))
-    file.write_bytes(pickle.dumps(node.export_state()))
-else:
-    state = pickle.loads(file.read_bytes())
-    assert repr(state).startswith("CoreState(")
-    assert pickle.loads(pickle.dumps(state)) == state
-    node = RawNode.from_state(config, state)
+node = save_or_load(node, "unwritten.pickle")
 node.propose(b"after")
 print(settle(node), node.applied_state()[1].learners)
+
+# This change is in the log, but its commit is not. Only `uncommitted_changes` says that the commit needs a sync.
+node.propose_conf_change(ConfChange(type=ConfChangeType.ConfChangeAddLearnerNode, node_id=3))
+log.append(node.ready().entries)
+node.advance()
+ready = save_or_load(node, "written.pickle").ready()
+print([decode_change(entry).node_id for entry in ready.committed_entries], ready.must_sync)
