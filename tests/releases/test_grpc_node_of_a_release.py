@@ -3,11 +3,13 @@
 import asyncio
 import json
 import shutil
+from contextlib import asynccontextmanager
+from functools import partial
 from itertools import count
 
 import pytest
 from mixed_cluster import Nodes
-from released_code import TODAY, V0_11, cases_since
+from released_code import TODAY, V0_11, cases_since, since
 
 from pyraft import NO_LIMIT
 from pyraft.io import SqliteStorage
@@ -29,13 +31,15 @@ class GrpcNodes(Nodes):
     def run(self, version, *ids):
         super().run(version, *ids, cwd=self.directory)
 
-    async def attempt(self, id, *request):
-        """Return the reply, or None if the node is down or has reached no leader."""
+    async def attempt(self, id, *requests):
+        """Send the requests at once. Return the replies, or None if the node is down or has reached no leader."""
         options = [("grpc.use_local_subchannel_pool", 1), ("grpc.enable_http_proxy", 0)]
 
         def send():
             with grpc.secure_channel(self.address(id), grpc.local_channel_credentials(), options) as channel:
-                return channel.unary_unary("/example.Dict/Call")(json.dumps(request).encode(), timeout=2)
+                method = channel.unary_unary("/example.Dict/Call")
+                calls = [method.future(json.dumps(request).encode(), timeout=2) for request in requests]
+                return [json.loads(call.result()) for call in calls]
 
         try:
             return await asyncio.to_thread(send)
@@ -45,10 +49,13 @@ class GrpcNodes(Nodes):
             return None
 
     async def call(self, id, *request):
-        return json.loads(await self.until(f"{request} at node {id}", lambda: self.attempt(id, *request)))
+        await self.until(f"{request} at node {id}", lambda: self.attempt(id, request))
 
     async def read(self, id, keys):
-        return {key: await self.call(id, "get", key) for key in keys}
+        requests, values = [("get", key) for key in keys], []
+        for first in range(0, len(requests), 50):
+            values += await self.until(f"reads at node {id}", partial(self.attempt, id, *requests[first : first + 50]))
+        return dict(zip(keys, values, strict=True))
 
 
 @pytest.mark.parametrize("release", cases_since(V0_11))
@@ -83,17 +90,18 @@ def test_old_files_keep_the_keys_and_members_of_their_snapshot_and_their_log(tmp
         assert nodes.errors() == []
 
 
-@pytest.mark.parametrize("release", cases_since(V0_11))
-def test_mixed_group_loses_no_acknowledged_write_when_each_node_is_killed_in_turn(tmp_path, release):
-    """Whichever node is down, the other two run different versions, so each write needs both. Each key is sent only
-    once, so no repetition can replace a lost write.
+@asynccontextmanager
+async def writing_without_loss(nodes):
+    """Write through each node, and yield a function that waits for ten more writes at each running one.
+
+    In the end, each node must have all acknowledged writes. A key is sent only once, so no repetition can replace it.
     """
-    acknowledged = {id: [] for id in (1, 2, 3)}
+    acknowledged = {id: [] for id in nodes.nodes}
 
     async def write(id):
         for number in count():
             key = f"{id}-{number}"
-            if await nodes.attempt(id, "put", key, key):
+            if await nodes.attempt(id, ("put", key, key)):
                 acknowledged[id].append(key)
             await asyncio.sleep(0.02)
 
@@ -101,22 +109,53 @@ def test_mixed_group_loses_no_acknowledged_write_when_each_node_is_killed_in_tur
         goals = {id: len(acknowledged[id]) + 10 for id in nodes.running()}
         await nodes.until("writes at each node", lambda: all(len(acknowledged[id]) >= goals[id] for id in goals))
 
-    async def scenario():
+    async with asyncio.TaskGroup() as tasks:
+        writers = [tasks.create_task(write(id)) for id in acknowledged]
+        await go_on()
+        yield go_on
+        for writer in writers:
+            writer.cancel()
+    values = {key: key for keys in acknowledged.values() for key in keys}
+    assert await asyncio.gather(*(nodes.read(id, values) for id in acknowledged)) == [values] * 3
+    assert nodes.errors() == []
+
+
+@pytest.mark.parametrize("release", cases_since(V0_11))
+def test_mixed_group_loses_no_acknowledged_write_when_each_node_is_killed_in_turn(tmp_path, release):
+    """Node 1 runs the release, and node 2 today's code. Node 3 changes sides, so each version is the majority for one
+    round of kills.
+    """
+
+    async def scenario(nodes):
         nodes.run(release, 1, 3)
         nodes.run(TODAY, 2)
-        async with asyncio.TaskGroup() as tasks:
-            writers = [tasks.create_task(write(id)) for id in acknowledged]
-            await go_on()
-            for id, version in (1, TODAY), (2, release), (3, TODAY):
+        async with writing_without_loss(nodes) as go_on:
+            for id, version in (1, release), (2, TODAY), (3, TODAY), (1, release), (2, TODAY), (3, release):
                 nodes.kill(id)
                 await go_on()
                 nodes.run(version, id)
                 await go_on()
-            for writer in writers:
-                writer.cancel()
-        values = {key: key for keys in acknowledged.values() for key in keys}
-        assert await asyncio.gather(*(nodes.read(id, values) for id in acknowledged)) == [values] * 3
 
     with GrpcNodes(tmp_path, 3) as nodes:
-        asyncio.run(scenario())
-        assert nodes.errors() == []
+        asyncio.run(scenario(nodes))
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("majority", ["old", "new"])
+@pytest.mark.parametrize("release", since(V0_11))
+def test_mixed_group_loses_no_acknowledged_write_when_each_node_is_killed_as_the_leader(tmp_path, release, majority):
+    """Only two nodes run at a time. The one that returns has missed writes, so the other must win the election."""
+    versions = {1: release, 2: TODAY, 3: release if majority == "old" else TODAY}
+
+    async def scenario(nodes):
+        for id in (2, 3):
+            nodes.run(versions[id], id)
+        async with writing_without_loss(nodes) as go_on:
+            for killed, returning in (2, 1), (3, 2), (1, 3), (2, 1):  # After the first, each kill hits the leader.
+                nodes.kill(killed)
+                nodes.run(versions[returning], returning)
+                await go_on()
+            nodes.run(versions[2], 2)
+
+    with GrpcNodes(tmp_path, 3) as nodes:
+        asyncio.run(scenario(nodes))
