@@ -5,6 +5,7 @@
 """
 
 import json
+import math
 import secrets
 import sys
 from collections.abc import Callable, Sequence
@@ -19,7 +20,7 @@ from pyraft.io import SqliteStorage
 from raftpb import Entry, Message, Snapshot, decode_message, encode_message
 
 Body = dict[str, Any]
-Reply = Callable[[Body], object]
+Reply = Callable[[Body], None]
 Send = Callable[[int, list[Message]], object]
 
 TICK_SECONDS = 0.1
@@ -36,14 +37,11 @@ def failure(code: int, text: str) -> Body:
     return {"type": "error", "code": code, "text": text}
 
 
-def to_text(value: object) -> str:
-    """Return the JSON by which a key or value is stored and compared. Raise ValueError if a node might not read it."""
-    level = [value]
-    for _ in range(MAX_DEPTH):
-        containers = [one.values() if isinstance(one, dict) else one for one in level if isinstance(one, dict | list)]
-        if not (level := [item for container in containers for item in container]):
-            return json.dumps(value, sort_keys=True, allow_nan=False)
-    raise ValueError(f"JSON may be nested only {MAX_DEPTH} deep")
+def is_plain(value: object, depth: int = MAX_DEPTH) -> bool:
+    if isinstance(value, dict | list):
+        items = value.values() if isinstance(value, dict) else value
+        return depth > 0 and all(is_plain(item, depth - 1) for item in items)
+    return not isinstance(value, float) or math.isfinite(value)
 
 
 class Request(NamedTuple):  # A client's request, while it waits for the group.
@@ -61,7 +59,7 @@ class Node(pyraft.Duties):
 
     def __init__(self, id: int, size: int, storage: SqliteStorage, send: Send, **options: Any) -> None:
         self.size, self.storage, self.send = size, storage, send
-        self.values: dict[str, str] = {}  # The replicated state.
+        self.values: dict[str, str] = {}  # The replicated state. Keys and values are kept, and compared, as JSON text.
         self.waiting: dict[str, Request] = {}  # By a random id, which also stands in the entry or in the read.
         self.ticks, self.next_tick = 0, monotonic()
         if not storage.snapshot().is_empty():  # After a restart, Raft delivers only the entries that follow it.
@@ -70,17 +68,18 @@ class Node(pyraft.Duties):
         if storage.last_index() == 0:
             self.raft.bootstrap([pyraft.Peer(member) for member in range(1, size + 1)])
         self.loop = pyraft.ReadyLoop()
-        self.driven = self.loop.add(self.raft, None, self)
+        self.driven = self.loop.add(self.raft, log=None, duties=self)  # No log, since `persist` writes to the storage.
 
     # -- called by your network: pass all waiting input to `driven.receive` and `submit`, so that `work` syncs only once
     def submit(self, request: Body, reply: Reply) -> None:
         """Begin a request such as {"type": "write", "key": 1, "value": 2}. `reply` gets exactly one answer."""
         request_id, kind = secrets.token_hex(16), request.get("type")
         if not isinstance(kind, str) or kind not in FIELDS:
-            reply(failure(NOT_SUPPORTED, f"expected one of the types {list(FIELDS)}"))
-            return
-        try:  # Check first: a command that cannot be applied would stop every node, at every start.
-            command = [kind, *(to_text(request[field]) for field in FIELDS[kind])]
+            return reply(failure(NOT_SUPPORTED, f"expected one of the types {list(FIELDS)}"))
+        if FIELDS[kind] - request.keys() or not is_plain(request):  # In the log, it could stop every node, for good.
+            return reply(failure(MALFORMED, f"expected {FIELDS[kind]}, finite numbers, and at most {MAX_DEPTH} levels"))
+        command = [kind, *(json.dumps(request[field], sort_keys=True) for field in FIELDS[kind])]
+        try:
             if kind == "read":
                 self.raft.read_index(bytes.fromhex(request_id))
             else:
@@ -88,8 +87,6 @@ class Node(pyraft.Duties):
             self.waiting[request_id] = Request(command, reply, self.ticks + REQUEST_TICKS)
         except (pyraft.ProposalDroppedError, pyraft.ReadDroppedError) as error:
             reply(failure(MALFORMED if error.reason is pyraft.DropReason.TOO_LARGE else UNAVAILABLE, str(error)))
-        except (KeyError, ValueError) as error:
-            reply(failure(MALFORMED, f"expected JSON in the fields {FIELDS[kind]}: {error!r}"))
 
     def work(self) -> float:
         """Tick, save, send and apply. Return how many seconds you may wait for input before you call this again."""
@@ -107,7 +104,7 @@ class Node(pyraft.Duties):
 
     # -- timers, since the network does not tell us what it has lost
     def time_out_requests(self) -> None:
-        for request_id in [id for id, request in self.waiting.items() if request.last_tick < self.ticks]:
+        for request_id in [one for one, request in self.waiting.items() if request.last_tick < self.ticks]:
             self.answer(request_id, failure(TIMEOUT, "the group has not answered, so the outcome is unknown"))
 
     def report_losses(self) -> None:
@@ -117,14 +114,14 @@ class Node(pyraft.Duties):
                 self.raft.report_unreachable(id)
 
     # -- the state machine, and its clients
-    def execute(self, kind: str, key: str, *values: str) -> Body:
+    def execute(self, kind: str, key: str, value: str = "", new_value: str = "") -> Body:
         if kind != "write" and key not in self.values:
             return failure(NO_SUCH_KEY, "the key does not exist")
         if kind == "read":
             return {"type": "read_ok", "value": json.loads(self.values[key])}
-        if kind == "cas" and self.values[key] != values[0]:
+        if kind == "cas" and self.values[key] != value:
             return failure(PRECONDITION_FAILED, "the key has another value")
-        self.values[key] = values[-1]
+        self.values[key] = new_value if kind == "cas" else value
         return {"type": f"{kind}_ok"}
 
     def answer(self, request_id: str, result: Body) -> None:
@@ -174,7 +171,7 @@ def wait_for_init(stdin: BinaryIO) -> tuple[str, list[str], Reply]:
     for line in stdin:
         match parse(line):
             case {"src": str(client), "body": {"msg_id": int(number), "node_id": str(name), "node_ids": [*names]}}:
-                if name in names and all(isinstance(one, str) for one in names):
+                if name in names and all(isinstance(one, str) and names.count(one) == 1 for one in names):
                     return name, names, partial(print_line, name, client, in_reply_to=number)
         print(f"ignored a line that is not a valid init message: {line!r:.200}", file=sys.stderr)
     sys.exit("the input has ended before Maelstrom's init message")
@@ -190,7 +187,7 @@ def handle(node: Node, name: str, line: bytes) -> None:
         case {"src": str(client), "body": {"msg_id": int(number)} as request}:
             node.submit(request, partial(print_line, name, client, in_reply_to=number))
         case _:
-            print(f"ignored a line that is not a request or a Raft message: {line!r:.200}", file=sys.stderr)
+            print(f"ignored a line without Raft messages or an integer msg_id: {line!r:.200}", file=sys.stderr)
 
 
 def serve(stdin: BinaryIO, directory: str) -> None:
@@ -207,7 +204,7 @@ def serve(stdin: BinaryIO, directory: str) -> None:
         while True:
             if select([stdin], [], [], node.work())[0]:
                 if not (data := stdin.read(1 << 20)):
-                    return
+                    sys.exit("the input has ended in the middle of a line" if unread else 0)
                 unread += data
                 if b"\n" in data:
                     *lines, unread = unread.split(b"\n")
@@ -215,6 +212,8 @@ def serve(stdin: BinaryIO, directory: str) -> None:
                         handle(node, name, bytes(line))
 
 
-if __name__ == "__main__":
+if __name__ == "__main__":  # The input has no buffer, because `select` would not see what waits there.
+    if sys.argv[2:] or sys.argv[-1].startswith("-"):
+        sys.exit("usage: maelstrom_node.py [DIRECTORY], with Maelstrom's JSON lines on stdin")
     with TemporaryDirectory(prefix="maelstrom-node-") as temporary, open(0, "rb", buffering=0) as unbuffered:
-        serve(unbuffered, directory=sys.argv[1] if sys.argv[1:] else temporary)  # `select` cannot see into a buffer.
+        serve(unbuffered, directory=sys.argv[1] if sys.argv[1:] else temporary)

@@ -226,7 +226,7 @@ def nested(depth):
         ({"type": "cas", "key": 1, "to": 2}, MALFORMED),
         ({"type": "write", "key": 1, "value": math.nan}, MALFORMED),
         ({"type": "write", "key": 1, "value": {"deep": nested(5000)}}, MALFORMED),
-        ({"type": "write", "key": nested(50), "value": 1}, MALFORMED),
+        ({"type": "write", "key": nested(49), "value": 1}, MALFORMED),
         ({"type": "write", "key": 1, "value": "x" * 2000}, MALFORMED),
     ],
 )
@@ -235,7 +235,7 @@ def test_a_bad_request_is_answered_and_never_enters_the_log(monkeypatch, request
     before = group.leader.storage.last_index()
     assert group.call(group.leader, **request_)["code"] == code
     assert group.leader.storage.last_index() == before
-    assert group.call(group.leader, type="write", key=1, value=nested(49)) == WRITTEN
+    assert group.call(group.leader, type="write", key=1, value=nested(48)) == WRITTEN
 
 
 BAD_LINES = [
@@ -266,7 +266,7 @@ def test_a_node_waits_for_a_valid_init_message(capsys):
         body = {"type": "init", "msg_id": 7, "node_id": name, "node_ids": names}
         return json.dumps({"src": "c0", "dest": name, "body": body}).encode()
 
-    bad = [*BAD_LINES, init("n3", ["n1"]), init("n1", ["n1", 2])]
+    bad = [*BAD_LINES, init("n3", ["n1"]), init("n1", ["n1", 2]), init("n1", ["n1", "n1"])]
     name, names, reply = maelstrom_node.wait_for_init(io.BytesIO(b"\n".join([*bad, init("n2", ["n1", "n2"])])))
     reply({"type": "init_ok"})
     printed = capsys.readouterr()
