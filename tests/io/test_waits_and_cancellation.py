@@ -91,3 +91,21 @@ def test_wait_can_be_cancelled_after_the_shutdown_of_async_generators():
             assert task.cancelled()
 
     run(main())
+
+
+@pytest.mark.parametrize("_python", ["Python 3.11.2"], indirect=True)
+def test_cancellation_of_the_running_task_ends_a_wait_whose_time_is_already_over(monkeypatch):
+    """Ctrl-C can cancel the task during a slow tick. A later Python's own timeout takes that for a leftover."""
+
+    async def main():
+        def slow_tick(node):
+            assert asyncio.current_task().cancelling() == 1, "the loop has outlived its cancellation"
+            asyncio.get_running_loop().hold_up(2 * TICK)
+            asyncio.current_task().cancel()
+
+        async with quiet_loop("readies of aio") as (_, task):
+            monkeypatch.setattr(aio.Node, "tick", slow_tick)
+            await asyncio.wait([task], timeout=10 * TICK)
+            assert task.cancelled()
+
+    run(main())
