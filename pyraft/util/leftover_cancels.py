@@ -49,9 +49,9 @@ class _BackportedTimeout:
         self._timeout = asyncio.timeout(delay)
 
     async def __aenter__(self) -> asyncio.Timeout:
-        # A request that is not delivered yet, as after Ctrl-C in running code, is no leftover. No public call tells.
-        is_undelivered: bool = getattr(asyncio.current_task(), "_must_cancel", False)
-        self._leftovers = _count_cancel_requests() - is_undelivered
+        self._leftovers = _count_cancel_requests()
+        # An undelivered request is no leftover. Ask after counting, because Ctrl-C can cancel between any two calls.
+        self._leftovers -= getattr(asyncio.current_task(), "_must_cancel", False)
         return await self._timeout.__aenter__()
 
     async def __aexit__(
