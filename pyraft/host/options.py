@@ -283,7 +283,7 @@ class GroupOptions:
 
     learner_margin: int = 0
     """How many entries a learner may lag and still be promoted to a voter. The lag is measured against the commit index
-    of one tick ago.
+    of up to one election timeout ago.
     """
 
     lease_reads: bool = False

@@ -131,7 +131,8 @@ class Steps:
     ) -> None:
         """Set up the steps for the group `name`.
 
-        A learner is promoted once it lags by at most `margin` entries. A proposal counts as lost after `retry_ticks`.
+        `retry_ticks` is the election timeout. A proposal counts as lost after that time. A learner has that time to
+        come within `margin` entries of a commit index, and is then promoted (thesis §4.2.1).
         `is_behind(id)` tells whether a member has announced that it lags.
         """
         self._is_behind = is_behind
@@ -143,6 +144,8 @@ class Steps:
         self._since = 0
         """Ticks since the last change was proposed."""
         self._committed_before: int | None = None
+        """The commit index that a learner must reach in this round, which began `_round_ticks` ago."""
+        self._round_ticks = 0
         self._goal = 0
         self._waited = 0
         self._successors: _Successors | None = None
@@ -170,13 +173,7 @@ class Steps:
             self._goal, self._waited = members.goal_number, 0
             self._committed_before = self._successors = None
             self._proposed = 0
-        committed_before, self._committed_before = self._committed_before, status.commit
-        caught_up = frozenset(
-            id
-            for id, one in status.progress.items()
-            if committed_before is not None and self._is_near(one, committed_before)
-        )
-        step = next_step(members, self._node, caught_up)
+        step = next_step(members, self._node, self._find_caught_up(status, ticks))
         self._log_standstill(members.version, step, ticks)
         if isinstance(step, Wait):
             self._waited += ticks
@@ -195,6 +192,16 @@ class Steps:
         self._proposed, self._since = members.version, 0
         changes = tuple(ConfChangeSingle(type, id) for type, id in step)
         return ConfChangeV2(changes, context=Context(members.version).encode())
+
+    def _find_caught_up(self, status: Status, ticks: int) -> frozenset[int]:
+        """Return the members that have reached this round's commit index, and begin the next round if it is due."""
+        committed = self._committed_before
+        self._round_ticks += ticks
+        if committed is None or self._round_ticks >= self._retry_ticks:
+            self._committed_before, self._round_ticks = status.commit, 0
+        if committed is None:
+            return frozenset()
+        return frozenset(id for id, one in status.progress.items() if self._is_near(one, committed))
 
     def _log_standstill(self, version: int, step: Step | Transfer | Wait | None, ticks: int) -> None:
         """Warn once, with the reason, if a membership change has been stuck for a long time."""
