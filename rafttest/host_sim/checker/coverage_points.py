@@ -61,6 +61,7 @@ COVERAGE_POINTS: Final[Mapping[str, str]] = {
     "directories emptied": "a member comes back without its log, and is refused",
     "old copies of a directory": "a member comes back with an old log, and is refused",
     "lost nodes replaced": "by new ones",
+    "distant nodes that became voters": "from 250 ms away, while writes went on",
     "founders started with another list": "and refused, until that is corrected",
     "groups closed": "and opened again",
     "groups destroyed": "and never opened again there",

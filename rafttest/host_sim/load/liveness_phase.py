@@ -4,7 +4,8 @@
     a minority stays down ─> check ─> all nodes start ─> check ─> all members have the same state ─> idle
     check:   a leader emerges without requests ─> a write and a read through a Client ─> the same on each member
     idle:    `status --check` passes ─> each member stays within its configured limits
-    in some seeds, last: the leader's `apply` is stuck ─> a write and a read through a Client ─> it catches up
+    in some seeds: the leader's `apply` is stuck ─> a write and a read through a Client ─> it catches up
+    in some seeds, last: a node joins from far away while writes go on (`distant_node`) ─> it becomes a voter
 
 The order matters: a local call wakes a quiescent group, which could hide that the group would never wake by itself.
 """
@@ -22,7 +23,7 @@ from rafttest.host_sim.calls import serves
 from rafttest.host_sim.checker.waiting_machine import Waiting
 from rafttest.host_sim.cluster.cluster import Cluster
 from rafttest.host_sim.cluster.node import Node
-from rafttest.host_sim.load import status_check
+from rafttest.host_sim.load import distant_node, status_check
 from rafttest.host_sim.load.clients import Clients
 from rafttest.host_sim.load.operator import Operator
 from rafttest.host_sim.options import NEWEST_VERSION
@@ -95,6 +96,8 @@ class LivenessPhase:
         await self._check_idle()
         if "stuck-apply" in sim.options.faults:
             await self._check_stuck_leader()
+        if distant_node.is_possible(sim) and GROUP in self._healthy():
+            await self._check_distant_node()
 
     async def _check_idle(self) -> None:
         """Check that healthy groups pass `status --check`, and that idle members stay within their limits."""
@@ -145,6 +148,14 @@ class LivenessPhase:
         for program in programs:
             program.stuck.remove(name)
         await self._until(name, "has members that lag after they were stuck", partial(self._agree, name))
+
+    async def _check_distant_node(self) -> None:
+        """Check that a node that joins from far away becomes a voter while writes go on."""
+        node = distant_node.DistantNode(self._cluster, self._clients)
+        await self._retry(GROUP, f"has not made the distant node {node.id} a voter", node.try_to_promote)
+        self._sim.count("distant nodes that became voters", int(node.id in self._sim.members.voters))
+        await node.end()
+        await self._until(GROUP, "has members that lag after a distant node joined", partial(self._agree, GROUP))
 
     def _heal(self) -> None:
         sim = self._sim
