@@ -90,6 +90,12 @@ def too_large(limit: int) -> ProblemError:
     return ProblemError(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, reason, "too_large")
 
 
+def unavailable(error: NotServedError) -> ProblemError:
+    """Return the 503 error for `error`, without a `Retry-After` header."""
+    code = "unknown_outcome" if error.may_still_happen else "not_served"
+    return ProblemError(HTTPStatus.SERVICE_UNAVAILABLE, error.reason, code, may_still_happen=error.may_still_happen)
+
+
 def problem_of(error: Exception) -> ProblemError:
     """Convert `error` to a ProblemError. Re-raise it if neither the request nor the cluster caused it."""
     match error:
@@ -111,9 +117,7 @@ def problem_of(error: Exception) -> ProblemError:
         case HistoryLostError():
             return ProblemError(HTTPStatus.GONE, str(error), "history_lost", oldest=error.oldest)
         case NotServedError():
-            code = "unknown_outcome" if error.may_still_happen else "not_served"
-            status = HTTPStatus.SERVICE_UNAVAILABLE
-            problem = ProblemError(status, error.reason, code, may_still_happen=error.may_still_happen)
+            problem = unavailable(error)
             problem.headers["Retry-After"] = "1"
             return problem
     raise error

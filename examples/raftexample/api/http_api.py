@@ -1,6 +1,6 @@
 """HttpApi: routes client requests. docs/raftexample.md describes them.
 
-/key            a key: the path, percent-decoded, without its first slash; `%2D/...` for keys that begin with `-/`
+/key            a key: the path, percent-decoded, without its first slash; `-%2F...` for keys that begin with `-/`
 /-/...          everything else, as in the table below
 """
 

@@ -21,7 +21,7 @@ from pyraft.host import ClientNumber, Group, NotServedError
 
 from .. import store as kv
 from ..json_bytes import from_bytes
-from ..store.commands import MAX_ADVANCED, decode_command, put_command, revision_if_done
+from ..store.commands import MAX_ADVANCED, decode_command, is_conditional, put_command, revision_if_done
 from ..store.formats import ADVANCES_REVISIONS, COUNTS_DELETIONS, FOUNDING
 from .answers import (
     FAILED_INSIDE,
@@ -35,6 +35,7 @@ from .answers import (
     not_allowed,
     problem_of,
     too_large,
+    unavailable,
 )
 from .asked import MAX_VALUE_BYTES, Asked, read_number
 from .conditions import Conditions, at_revision, conditions_in, has_conditions, never
@@ -167,7 +168,11 @@ class KeysApi:
 
     async def _propose(self, asked: Asked, command: bytes) -> bytes:
         forward = asked.flag("forward", True)
-        return await self._group.propose(command, client=_client_number(asked.request.headers), forward=forward)
+        client = _client_number(asked.request.headers)
+        try:
+            return await self._group.propose(command, client=client, forward=forward)
+        except NotServedError as error:
+            raise _error_of_write(error, command, client is not None) from None
 
     # -- several keys
 
@@ -256,7 +261,18 @@ class _Write:
 
     def set_exception(self, exception: Exception, /) -> None:
         self._is_done = True
-        self._answer(_problem(exception))
+        self._answer(_problem(_error_of_write(exception, self._command, self._is_numbered)))
+
+
+def _error_of_write(error: Exception, command: bytes, is_numbered: bool) -> Exception:
+    """Return `error`, or its 503 without `Retry-After` if a repetition of `command` could get a false 412.
+
+    Clients such as urllib3 repeat a request that gets this header. If the first attempt is applied, the second fails
+    its condition and reports that nothing was changed, unless an Idempotency-Key (`is_numbered`) ties the two together.
+    """
+    if isinstance(error, NotServedError) and error.may_still_happen and not is_numbered and is_conditional(command):
+        return unavailable(error)
+    return error
 
 
 def _problem(error: Exception) -> web.Response:

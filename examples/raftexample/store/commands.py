@@ -165,6 +165,11 @@ def decode_put(data: bytes) -> tuple[bytes, bytes] | None:
     return data[_ONE_ITEM.size : middle], data[middle:]
 
 
+def is_conditional(data: bytes) -> bool:
+    """Return whether a well-formed command has a condition. Conditions come first, so its first item tells."""
+    return data[0] == FORMAT and data[1] < PUT
+
+
 def decode_command(data: bytes) -> tuple[list[Item], list[Item]]:
     """Return a command's conditions and writes. Raises ValueError if it is malformed."""
     conditions: list[Item] = []

@@ -21,8 +21,9 @@ from waiting import until
 
 from examples.raftexample import clients
 from examples.raftexample.api import MAX_KEY_BYTES, MAX_UPLOADS, MAX_VALUE_BYTES
+from examples.raftexample.client import Client as StoreClient
 from examples.raftexample.clients import OneLine
-from examples.raftexample.store import Store
+from examples.raftexample.store import Store, command, put
 from pyraft.admin import http_port
 from pyraft.host import LogError
 
@@ -366,6 +367,62 @@ def test_a_transfer_without_a_known_leader_gets_503_with_or_without_a_target(tmp
     with StoreCluster(tmp_path, 2) as cluster:
         cluster.stop(2)
         cluster.run(scenario(cluster.nodes[1]))
+
+
+@pytest.mark.long
+def test_an_unknown_outcome_has_retry_after_unless_a_repetition_could_get_a_false_412(tmp_path: Path) -> None:
+    """A PUT without a query takes the fast path, and every other write goes through aiohttp."""
+    do = [{"put": "a", "value": "1"}]
+    plain, guarded = (json.dumps({"if": one, "do": do}).encode() for one in ([], [{"key": "a", "exists": False}]))
+    targets = (("PUT", "/a", b"1"), ("PUT", "/a?forward=true", b"1"), ("DELETE", "/a", None))
+    conditions = ({"If-Match": '"1"'}, {"If-Match": "*"}, {"If-None-Match": "*"})
+    unconditional = [*((*target, {}) for target in targets), ("POST", "/-/txn", plain, {})]
+    conditional = [*((*target, one) for target in targets for one in conditions), ("POST", "/-/txn", guarded, {})]
+
+    async def outcomes(writes) -> list[tuple[str, str | None]]:
+        async with aiohttp.ClientSession() as session:
+            answers = await asyncio.gather(*(Client(session, leader)(*write) for write in writes))
+        return [(json.loads(body)["code"], headers.get("Retry-After")) for _, body, headers in answers]
+
+    async def scenario() -> None:
+        session = await leader.group.register_client()
+        numbered = [
+            (*write, {**headers, "Idempotency-Key": f"{session}-{number}"})
+            for number, (*write, headers) in enumerate(conditional, 1)
+        ]
+        await leader.group.propose(command(put(b"b", b"")))  # opens the node's own session
+        await cluster.nodes.pop(3 - leader.host.node).stop()
+        risky, safe = await asyncio.gather(outcomes(conditional), outcomes(unconditional + numbered))
+        assert risky == [("unknown_outcome", None)] * len(risky)
+        assert safe == [("unknown_outcome", "1")] * len(safe)
+
+    with StoreCluster(tmp_path, 2, "--tick-ms", "100") as cluster:
+        leader = cluster.nodes[cluster.leader()]
+        cluster.run(scenario())
+
+
+@pytest.mark.slow
+def test_a_conditional_write_that_finds_no_leader_gets_not_served_with_retry_after(tmp_path: Path) -> None:
+    async def scenario(node) -> None:
+        await until(lambda: not node.group.leader)
+        async with aiohttp.ClientSession() as session:
+            _, body, headers = await Client(session, node)("PUT", "/a?forward=false", b"1", {"If-Match": "*"})
+        assert (json.loads(body)["code"], headers["Retry-After"]) == ("not_served", "1")
+
+    with StoreCluster(tmp_path, 2) as cluster:
+        cluster.stop(2)
+        cluster.run(scenario(cluster.nodes[1]))
+
+
+@pytest.mark.slow
+def test_a_key_that_begins_like_a_path_of_the_api_reaches_clients_that_normalize_urls(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with serving(tmp_path) as ask, StoreClient({1: ask.base}) as client:
+            await client.put(1, "-/status", b"value")
+            async with ask.session.get(f"{ask.base}/-%2Fstatus") as response:
+                assert await response.read() == b"value"
+
+    run(scenario())
 
 
 @pytest.mark.slow
