@@ -19,7 +19,8 @@ x-replica: &replica
       - python
       - -c
       - |
-        import ssl, urllib.request
+        import os, ssl, urllib.request
+        os.environ["no_proxy"] = "*"  # Docker passes its proxy settings to every container
         unchecked = ssl._create_unverified_context()  # as the probes of Kubernetes: nothing secret is sent
         urllib.request.urlopen("https://127.0.0.1:9121/-/ready", context=unchecked, timeout=3)
     interval: 5s

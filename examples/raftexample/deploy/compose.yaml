@@ -22,8 +22,9 @@ x-node: &node
       - python
       - -c
       - |
-        import urllib.request
+        import os, urllib.request
         from pyraft.pem_files import client_context
+        os.environ["no_proxy"] = "*"  # Docker passes its proxy settings to every container
         trusted = client_context("/certs/ca.pem")
         urllib.request.urlopen("https://localhost:9121/-/ready", context=trusted, timeout=3)
     interval: 10s

@@ -7,15 +7,20 @@ manifest with Kubernetes' own schemas.
 from __future__ import annotations
 
 import importlib
+import os
 import re
+import select
 import shutil
+import socket
 import subprocess
+import sys
 from pathlib import Path
 from typing import Any
 
 import pytest
 import yaml
 
+from examples.raftexample.security.authority import make
 from examples.raftexample.settings import Settings, parse
 from pyraft.service import Settings as ServiceSettings
 
@@ -57,6 +62,22 @@ def test_compose_file_configures_a_valid_three_node_cluster_with_separate_data_v
     assert (DEPLOY / build["context"] / build["dockerfile"]).samefile(DEPLOY / "Dockerfile")
     data = [place for node in nodes.values() for place in node["volumes"] if place.endswith(":/data")]
     assert len(set(data)) == 3, "each has a disk of its own"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("folder", "service"), [("deploy", "shop-0"), ("raftexample/deploy", "node1")])
+def test_compose_health_check_bypasses_the_proxy_of_its_container(tmp_path: Path, folder: str, service: str) -> None:
+    """Docker's manual suggests a range for `no_proxy`, which urllib does not understand."""
+    services = yaml.safe_load((ROOT / "examples" / folder / "compose.yaml").read_text())["services"]
+    make(tmp_path / "certs", [1], days=1)
+    with socket.create_server(("127.0.0.1", 0)) as node, socket.create_server(("127.0.0.1", 0)) as proxy:
+        code = services[service]["healthcheck"]["test"][-1].replace("9121", str(node.getsockname()[1]))
+        command = [sys.executable, "-c", code.replace("/certs/", "certs/")]
+        proxies = {"https_proxy": f"http://127.0.0.1:{proxy.getsockname()[1]}", "no_proxy": "127.0.0.0/8"}
+        with subprocess.Popen(command, cwd=tmp_path, env=os.environ | proxies) as check:
+            called, _, _ = select.select([node, proxy], [], [], 30)
+            check.kill()
+        assert called == [node]
 
 
 @pytest.mark.checkout
