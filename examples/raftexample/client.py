@@ -28,6 +28,9 @@ REQUEST_SECONDS: Final = 10.0
 SILENCE_SECONDS: Final = 15.0
 """A watch that is silent for this long counts as broken. A node sends a line at least every 10 seconds."""
 
+_CERTIFICATE_EXPIRED: Final = 10
+"""OpenSSL's X509_V_ERR_CERT_HAS_EXPIRED."""
+
 Key = str | bytes
 
 
@@ -429,7 +432,9 @@ class Client:
 
 def _reason(error: Exception) -> str:
     """Return a readable reason for a failed request."""
-    if isinstance(error, aiohttp.ClientConnectorError):
+    if isinstance(error, aiohttp.ClientConnectorCertificateError):
+        error = error.certificate_error
+    elif isinstance(error, aiohttp.ClientConnectorError):
         error = error.os_error
     if isinstance(error, TimeoutError):
         return "no answer in time"
@@ -437,6 +442,8 @@ def _reason(error: Exception) -> str:
         return "it has closed the connection"
     if isinstance(error, ConnectionRefusedError):  # asyncio's message would repeat the address
         return "nobody listens there"
+    if getattr(error, "verify_code", 0) == _CERTIFICATE_EXPIRED:
+        return "its certificate or its CA has expired: renew it, or correct the clock of this machine"
     return str(error) or repr(error)
 
 

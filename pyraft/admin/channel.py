@@ -15,6 +15,7 @@ from pyraft.admin.errors import AdminError, RefusedError, UnavailableError, Unkn
 from pyraft.host import TlsFiles
 from pyraft.pem_files import client_context, load_certificate, renewing_context, why_not_trusted
 from pyraft.user_input import StrPath
+from pyraft.util.certificate_dates import explain_dates
 from pyraft.util.paths import KeptPath
 
 T = TypeVar("T")
@@ -135,6 +136,7 @@ class AdminChannel:
                 yield response
         except aiohttp.ClientConnectorCertificateError as error:
             cause = getattr(error.certificate_error, "verify_message", error.certificate_error)
+            cause = explain_dates(error.certificate_error) or cause
             raise RefusedError(f"the certificate of {url} is not trusted: {cause}", "tls") from None
         except aiohttp.ClientSSLError as error:
             raise UnavailableError(f"TLS failed with {url}; does it use http://? ({error.strerror})", "tls") from None

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 import trustme
 from admin_cluster import http, operated, patient, pyraft  # noqa: F401
-from certificates import files
+from certificates import files, files_of_the_year
 from host_cluster import Notebook
 from prometheus_client.parser import text_string_to_metric_families
 from real_hosts import run
@@ -281,6 +281,19 @@ def test_deleting_the_last_token_revokes_it(tmp_path):
                 with pytest.raises(RefusedError):
                     await client.status()
             assert (await http("GET", f"{server.url}/-/status"))[0] == 401
+
+    run(scenario())
+
+
+@pytest.mark.slow
+def test_the_client_says_to_renew_an_expired_certificate_of_the_port(tmp_path):
+    async def scenario():
+        tls = files_of_the_year(tmp_path, "node-1", trustme.CA(), 2020)
+        async with operated(tmp_path, size=1, serve=False) as nodes:
+            server = await nodes.serve(1, tls=tls, token=TOKEN)
+            async with AdminClient(server.address, token=TOKEN, authority=tls.authority) as client:
+                with pytest.raises(RefusedError, match=r"is not trusted: .*renew"):
+                    await client.status()
 
     run(scenario())
 

@@ -30,6 +30,7 @@ BESIDE: Final = (
     "pyraft.pem_files",
     "pyraft.util.paths",
     "pyraft.util.cancellation",
+    "pyraft.util.certificate_dates",
     "pyraft.util.leftover_cancels",
     "pyraft.util.secret_files",
     "pyraft.processes",

@@ -15,6 +15,7 @@ from typing import Final
 from pyraft.host.net.nodes import PeerRefusedError, Refusal
 from pyraft.pem_files import load_authority, load_certificate, read_pem, renewing_context
 from pyraft.user_input import StrPath, as_path
+from pyraft.util.certificate_dates import explain_dates
 from pyraft.util.paths import KeptPath
 
 _NO_TLS: Final = ("WRONG_VERSION_NUMBER", "HTTP_REQUEST", "UNKNOWN_PROTOCOL", "UNSUPPORTED_PROTOCOL")
@@ -103,7 +104,9 @@ def explain(error: OSError, uses_tls: bool, *, is_incoming: bool = False) -> OSE
 
     On an incoming connection, a hang-up is no sign that the peer expects TLS: it would have begun with a TLS message.
     """
-    if isinstance(error, ssl.SSLCertVerificationError):
+    if dates := explain_dates(error):
+        text = dates
+    elif isinstance(error, ssl.SSLCertVerificationError):
         text = f"its certificate is not from this cluster's CA ({error.verify_message})"
         text += ": compare the secret, credential or CA of both sides"
     elif isinstance(error, ssl.SSLError) and error.reason in _NO_TLS:

@@ -8,8 +8,11 @@ import time
 from urllib.request import HTTPSHandler, ProxyHandler, build_opener
 
 import pytest
+import trustme
+from certificates import files_of_the_year
 from store_cluster import StoreCluster
 
+from examples.raftexample.client import Client, UnavailableError
 from examples.raftexample.security.authority import make
 from pyraft.pem_files import client_context
 
@@ -33,3 +36,15 @@ def test_certificate_expiry_metric_updates_after_renewal_without_a_restart(tmp_p
         for name in ("node-1.key", "ca.pem"):
             shutil.copy(new / name, certs)
         assert days_left() == [90, 90]
+
+
+@pytest.mark.slow
+def test_the_client_says_to_renew_an_expired_certificate_of_a_node(tmp_path):
+    async def scenario():
+        async with Client(cluster.urls(), authority=tls.authority) as client:
+            with pytest.raises(UnavailableError, match="has expired: renew it"):
+                await client.get(1, "key")
+
+    tls = files_of_the_year(tmp_path, "127.0.0.1", trustme.CA(), 2020)
+    with StoreCluster(tmp_path, 1, f"--cert-file={tls.certificate}", f"--key-file={tls.key}") as cluster:
+        cluster.run(scenario())

@@ -6,11 +6,14 @@ import asyncio
 import logging
 import ssl
 from dataclasses import replace
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
 import trustme
-from certificates import files
+from certificates import files, files_of_the_year
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
 from transport_hosts import Host, heartbeat, run, running, stranger, until
 
 from pyraft.host.net.connection import Connection
@@ -66,6 +69,43 @@ def test_a_certificate_of_another_authority_is_refused(
     assert len(texts) == len(set(texts)), "each is said once"
     assert any("could not be established" in text and "its certificate is not from" in text for text in texts)
     assert all(record.exc_info is None for record in caplog.records)
+
+
+def wait_for_refusal(own: TlsFiles, other: TlsFiles, words: str) -> None:
+    """Let node 1 call node 2 until it reports a problem that has `words`."""
+
+    async def test() -> None:
+        one, two = Host(1, tls=own), Host(2, tls=other)
+        async with running(one, two):
+            one.meet(2, two.address)
+            await until(lambda: words in one.problem(2))
+
+    run(test())
+
+
+@pytest.mark.parametrize(
+    ("year", "is_foreign", "words"),
+    [
+        (2020, False, "has expired: renew it"),
+        (2200, False, "is not valid yet: compare the clocks"),
+        (2020, True, "not from this cluster's CA"),
+    ],
+)
+def test_a_certificate_of_another_time_is_called_foreign_only_if_it_is(
+    tmp_path: Path, authority: trustme.CA, year: int, is_foreign: bool, words: str
+) -> None:
+    other = files_of_the_year(tmp_path, "node-2", trustme.CA() if is_foreign else authority, year)
+    wait_for_refusal(files(tmp_path, "node-1", authority), other, words)
+
+
+def test_the_error_for_an_expired_authority_says_to_renew(tmp_path: Path, authority: trustme.CA) -> None:
+    valid = x509.load_pem_x509_certificate(authority.cert_pem.bytes())
+    key = serialization.load_pem_private_key(authority.private_key_pem.bytes(), None)
+    dates = (datetime(year, 1, 1, tzinfo=UTC) for year in (2020, 2021))
+    builder = x509.CertificateBuilder(valid.issuer, valid.subject, valid.public_key(), 1, *dates, [*valid.extensions])
+    own = files(tmp_path, "node-1", authority)
+    own.authority.write_bytes(builder.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM))
+    wait_for_refusal(own, files(tmp_path, "node-2", authority), "renew")
 
 
 @pytest.mark.parametrize("is_called", [True, False], ids=["called", "calls"])
