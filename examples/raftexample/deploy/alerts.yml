@@ -85,4 +85,4 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "The certificate of {{ $labels.instance }} for {{ $labels.use }} ends in {{ $value | humanizeDuration }}"
-          action: "Replace the files, and restart the nodes one after the other; after each, wait until `raftexample ctl status` succeeds"
+          action: "Replace the files, and the CA if it ends too; nodes reload them (docs/security.md, Renew certificates; for pods, see kubernetes.yaml)"

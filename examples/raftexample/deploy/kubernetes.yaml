@@ -141,7 +141,8 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: data, mountPath: /data}
-            # Each pod gets its own key alone.
+            # Each pod gets its own key alone. Kubernetes never updates a file that is mounted by subPath, so after
+            # you change the Secret, run `kubectl rollout restart statefulset/raftexample`.
             - {name: certs, mountPath: /certs/node.pem, subPathExpr: node-$(RAFTEXAMPLE_ID).pem, readOnly: true}
             - {name: certs, mountPath: /certs/node.key, subPathExpr: node-$(RAFTEXAMPLE_ID).key, readOnly: true}
             - {name: certs, mountPath: /certs/ca.pem, subPath: ca.pem, readOnly: true}

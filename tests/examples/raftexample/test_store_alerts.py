@@ -50,6 +50,12 @@ def test_disk_alert_fires_only_when_free_space_is_below_the_needed_space(tmp_pat
     assert_alerts(tmp_path, series, {"eval_time": "5m", "alertname": "RaftexampleDiskSpaceLow", "exp_alerts": alerts})
 
 
+def test_certificate_alert_asks_for_no_restart():
+    groups = yaml.safe_load((DEPLOY / "alerts.yml").read_text())["groups"]
+    (rule,) = (rule for group in groups for rule in group["rules"] if rule.get("alert") == "RaftexampleCertificateEnds")
+    assert "restart" not in rule["annotations"]["action"]
+
+
 def assert_alerts(tmp_path, series, check):
     test = {"interval": "1m", "input_series": series, "alert_rule_test": [check]}
     (tmp_path / "test.yml").write_text(json.dumps({"rule_files": [str(DEPLOY / "alerts.yml")], "tests": [test]}))
