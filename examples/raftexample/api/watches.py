@@ -8,6 +8,8 @@ An occasional line without changes confirms that nothing was missed up to its re
 Each watch reads the history of the store at its own pace. If the history drops changes that a watch has not read, the
 watch keeps those below its prefix, so writes to other keys do not end it. A watch ends if it falls too far behind on
 its own keys, its client stops reading, or its node loses the cluster.
+
+A write wakes only the watches that may have a line to send. The others are moved past it, while their tasks sleep on.
 """
 
 from __future__ import annotations
@@ -22,7 +24,7 @@ from functools import lru_cache
 from http import HTTPStatus
 from itertools import groupby
 from operator import itemgetter
-from typing import Final
+from typing import Final, NamedTuple
 
 from aiohttp import web
 
@@ -64,9 +66,10 @@ class Watches:
         self._store = store
         self._connections: set[object] = set()
         """The open connections that have a watch. A watch ends once its connection is not among them."""
-        self._streaming: set[_Watch] = set()
-        self._waiting: dict[object, asyncio.Event] = {}
-        """By connection, the events of the watches that wait for a change."""
+        self._streaming: dict[object, _Watch] = {}
+        """By connection, the watches that have begun their response."""
+        self._last_revision = store.revision
+        """The store's revision when `wake` was last called."""
         self._is_closed = False
         self.note_answer: Callable[[int], None] = lambda _: None
         """Called with the number of bytes that a watch is about to send."""
@@ -77,25 +80,36 @@ class Watches:
         return len(self._connections)
 
     def wake(self) -> None:
-        """Wake the watches that wait for a change."""
-        for woken in self._waiting.values():
-            woken.set()
-        self._waiting.clear()
+        """Move each watch past the new changes, or wake it if they may call for a line."""
+        first, self._last_revision = self._last_revision + 1, self._store.revision
+        if not self._streaming:
+            return
+        events = self._store.changes(first, MAX_EVENTS) if first >= self._store.oldest_change else []
+        if not events:  # A snapshot or a skipped revision has left nothing to read.
+            self._wake_all()
+            return
+        batch = _Batch(first, events[-1][0], sorted(key for _, key, _ in events), _fraction_of_history(events))
+        for watch in self._streaming.values():
+            watch.pass_or_wake(batch)
 
     def release(self, connection: object) -> None:
         """End the watch of a closed connection, if it has one, and stop counting it."""
         self._connections.discard(connection)
-        if woken := self._waiting.get(connection):
-            woken.set()
+        if watch := self._streaming.get(connection):
+            watch.wake()
 
     def _keep(self, forgotten: Sequence[Event]) -> None:
-        for watch in self._streaming:
+        for watch in self._streaming.values():
             watch.keep(forgotten)
 
     def close(self) -> None:
         """End all watches."""
         self._is_closed = True
-        self.wake()
+        self._wake_all()
+
+    def _wake_all(self) -> None:
+        for watch in self._streaming.values():
+            watch.wake()
 
     async def serve(self, asked: Asked) -> web.StreamResponse:
         """Stream the changes below a prefix, until the client leaves."""
@@ -123,7 +137,7 @@ class Watches:
 
     async def _stream(self, request: web.Request, watch: _Watch) -> None:
         """Stream lines until the watch is complete, the client leaves, or the watch fails with a final error line."""
-        self._streaming.add(watch)
+        self._streaming[request.protocol] = watch
         try:
             try:
                 await watch.response.prepare(request)
@@ -136,35 +150,24 @@ class Watches:
             if request.transport is not None:
                 abort(request.transport)
         finally:
-            self._streaming.remove(watch)
+            del self._streaming[request.protocol]
 
     async def _follow(self, watch: _Watch, connection: object) -> None:
         """Send changes until the watch has passed its last requested revision, or its connection is closed.
 
         Raises HostError, HistoryLostError; OSError, TimeoutError if the client stops reading.
         """
-        loop = asyncio.get_running_loop()
         while watch.since <= watch.until and connection in self._connections:
             if self._is_closed:
                 raise NotServedError("this node is shutting down", may_still_happen=False)
-            has_moved = await watch.show_next(self._store)
-            if has_moved:
+            if await watch.show_next(self._store):
                 await asyncio.sleep(_PAUSE_SECONDS)
-            if loop.time() - watch.sent_at > _QUIET_SECONDS:
+                is_quiet = asyncio.get_running_loop().time() > watch.quiet_at
+            else:
+                is_quiet = not await watch.sleep()
+            if is_quiet:
                 await self._group.read()
                 await watch.send_position()
-            elif not has_moved:
-                await self._wait(connection)
-
-    async def _wait(self, connection: object) -> None:
-        """Return once there is a change or `connection` is closed, or after _QUIET_SECONDS."""
-        woken = self._waiting[connection] = asyncio.Event()
-        try:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(_QUIET_SECONDS):
-                    await woken.wait()
-        finally:
-            self._waiting.pop(connection, None)
 
 
 def _first(events: Sequence[Event], until: int) -> Sequence[Event]:
@@ -183,6 +186,15 @@ def _fraction_of_history(events: Sequence[Event]) -> float:
     return max(len(events) / MAX_EVENTS, sum(len(key) + len(value or b"") for _, key, value in events) / MAX_BYTES)
 
 
+class _Batch(NamedTuple):
+    """What all watches need to know of the revisions `first` to `last`, which the store has just applied."""
+
+    first: int
+    last: int
+    sorted_keys: list[bytes]
+    fraction_of_history: float
+
+
 class _Watch:
     """One client's watch and its position in the history."""
 
@@ -198,8 +210,10 @@ class _Watch:
         """The next revision to send."""
         self.until = until if until is not None else sys.maxsize
         """The last revision that the client requested."""
-        self.sent_at = 0.0
+        self.quiet_at = 0.0
+        """The time at which the last line will be _QUIET_SECONDS old."""
         self.response = response
+        self._woken = asyncio.Event()
         self._kept: list[Event] = []
         """Changes under the prefix that the history has dropped, for revisions `since` to `_unread` - 1."""
         self._unread = since
@@ -210,6 +224,31 @@ class _Watch:
         """The fraction of the history that is filled by the changes to other keys since revision `_told`."""
         self._prefix = prefix
         self._note_answer = note_answer
+
+    def wake(self) -> None:
+        """End `sleep`."""
+        self._woken.set()
+
+    async def sleep(self) -> bool:
+        """Wait for the next call of `wake`. Return False if `quiet_at` comes first."""
+        self._woken.clear()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout_at(self.quiet_at):
+                return await self._woken.wait()
+        return False
+
+    def pass_or_wake(self, batch: _Batch) -> None:
+        """Move past `batch` if it comes next and calls for no line, even during a pause or a write. Otherwise wake."""
+        first, last, keys, fraction = batch
+        fraction += self._skipped_fraction
+        place = bisect_left(keys, self._prefix)
+        is_shown = place < len(keys) and keys[place].startswith(self._prefix)
+        is_next = self.since == first and self._unread == first
+        if is_next and not is_shown and last < self.until and fraction < _MAX_SKIPPED_FRACTION:
+            self.since = self._unread = last + 1
+            self._skipped_fraction = fraction
+        else:
+            self.wake()
 
     def keep(self, forgotten: Sequence[Event]) -> None:
         """Save the unread changes under the prefix that the history is dropping, up to the history's own limits."""
@@ -238,8 +277,8 @@ class _Watch:
             events = []
         self.since = self._kept[0][0] if self._kept else self._unread
         if shown := [event for event in events if event[1].startswith(self._prefix)]:
+            self._told, self._skipped_fraction = shown[-1][0], 0.0  # `pass_or_wake` may add to it during the write
             await self._write([_encode_revision(tuple(some)) for _, some in groupby(shown, key=itemgetter(0))])
-            self._told, self._skipped_fraction = shown[-1][0], 0.0
         if self._told < self.since - 1:
             self._skipped_fraction += _fraction_of_history(events[bisect_left(events, (self._told + 1,)) :])
             if is_overtaken or self._skipped_fraction >= _MAX_SKIPPED_FRACTION:
@@ -259,7 +298,7 @@ class _Watch:
         self._note_answer(sum(map(len, lines)))
         async with asyncio.timeout(_WRITE_SECONDS):
             await self.response.write(b"".join(lines))
-        self.sent_at = asyncio.get_running_loop().time()
+        self.quiet_at = asyncio.get_running_loop().time() + _QUIET_SECONDS
 
 
 def _encode(line: dict[str, object]) -> bytes:
