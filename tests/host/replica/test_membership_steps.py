@@ -129,7 +129,7 @@ def status(commit: int, *members: Progress) -> Status:
 @pytest.mark.parametrize(
     ("learner", "margin", "votes"),
     [
-        pytest.param(progress(4, 50), 0, True, id="has all that was committed a tick ago"),
+        pytest.param(progress(4, 50), 0, True, id="has the sampled commit index"),
         pytest.param(progress(4, 49), 0, False, id="lags by one entry"),
         pytest.param(progress(4, 49), 1, True, id="lags by one entry, which is allowed"),
         pytest.param(progress(4, 48), 1, False, id="lags by more"),
@@ -144,6 +144,31 @@ def test_learner_is_promoted_only_if_it_is_active_and_within_the_allowed_lag(
     assert steps.next(members, status(50, learner), 1) is None  # the first tick shows nothing yet
     step = steps.next(members, status(60, learner), 1)
     assert step == (ConfChangeV2((ConfChangeSingle(ADD, 4),), context=Context(1).encode()) if votes else None)
+
+
+@pytest.mark.parametrize(("lag_ticks", "promoted_at"), [(0, 1), (1, 1), (2, 2), (10, 10), (11, None)])
+def test_under_steady_writes_a_learner_may_lag_by_one_election_timeout(lag_ticks: int, promoted_at: int | None) -> None:
+    steps, members = Steps(1, 0, 10, "main"), members_of("vvvl", "vvvv")
+    said = [steps.next(members, status(50 + tick, progress(4, 50 + tick - lag_ticks)), 1) for tick in range(40)]
+    assert next((tick for tick, step in enumerate(said) if step), None) == promoted_at
+
+
+@pytest.mark.parametrize(("ticks", "votes"), [(9, True), (10, False)])
+def test_a_sampled_commit_index_expires_after_an_election_timeout_of_missed_ticks(ticks: int, votes: bool) -> None:
+    steps, members = Steps(1, 0, 10, "main"), members_of("vvvl", "vvvv")
+    assert steps.next(members, status(50, progress(4, 40)), 1) is None
+    assert steps.next(members, status(60, progress(4, 49)), ticks) is None
+    assert (steps.next(members, status(61, progress(4, 50)), 1) is not None) == votes
+
+
+def test_a_new_goal_does_not_use_the_commit_index_sampled_for_an_earlier_goal() -> None:
+    steps, members = Steps(1, 0, 10, "main"), members_of("vvvl", "vvvv")
+    assert steps.next(members, status(50, progress(4, 40)), 1) is None
+    assert members.goal is not None
+    members = members.with_goal(members.goal)
+    assert steps.next(members, status(60, progress(4, 50)), 1) is None
+    assert steps.next(members, status(70, progress(4, 59)), 1) is None
+    assert steps.next(members, status(80, progress(4, 60)), 1) is not None
 
 
 def test_a_conf_change_without_effect_is_proposed_again_after_each_retry_interval() -> None:
