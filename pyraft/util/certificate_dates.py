@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+__all__ = ["explain_dates"]
+
 _WRONG_DATES: Final = {
     9: "its certificate or its CA is not valid yet: compare the clocks of this machine and of the one that issued it",
     10: "its certificate or its CA has expired: renew it, or correct the clock of this machine",
