@@ -19,12 +19,12 @@ import contextlib
 import json
 import sys
 from bisect import bisect_left
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import lru_cache
 from http import HTTPStatus
 from itertools import groupby
 from operator import itemgetter
-from typing import Final, NamedTuple
+from typing import Final
 
 from aiohttp import web
 
@@ -85,12 +85,10 @@ class Watches:
         if not self._streaming:
             return
         events = self._store.changes(first, MAX_EVENTS) if first >= self._store.oldest_change else []
-        if not events:  # A snapshot or a skipped revision has left nothing to read.
+        if events:
+            _Watch.move_or_wake(self._streaming.values(), first, events)
+        else:  # A snapshot or a skipped revision has left nothing to read.
             self._wake_all()
-            return
-        batch = _Batch(first, events[-1][0], sorted(key for _, key, _ in events), _fraction_of_history(events))
-        for watch in self._streaming.values():
-            watch.pass_or_wake(batch)
 
     def release(self, connection: object) -> None:
         """End the watch of a closed connection, if it has one, and stop counting it."""
@@ -186,13 +184,10 @@ def _fraction_of_history(events: Sequence[Event]) -> float:
     return max(len(events) / MAX_EVENTS, sum(len(key) + len(value or b"") for _, key, value in events) / MAX_BYTES)
 
 
-class _Batch(NamedTuple):
-    """What all watches need to know of the revisions `first` to `last`, which the store has just applied."""
-
-    first: int
-    last: int
-    sorted_keys: list[bytes]
-    fraction_of_history: float
+def _key_after(prefix: bytes) -> bytes | None:
+    """Return the lowest key that follows all keys with `prefix`, or None if no key does."""
+    stem = prefix.rstrip(b"\xff")
+    return stem[:-1] + bytes([stem[-1] + 1]) if stem else None
 
 
 class _Watch:
@@ -223,6 +218,7 @@ class _Watch:
         self._skipped_fraction = 0.0
         """The fraction of the history that is filled by the changes to other keys since revision `_told`."""
         self._prefix = prefix
+        self._after_prefix = _key_after(prefix)
         self._note_answer = note_answer
 
     def wake(self) -> None:
@@ -237,18 +233,24 @@ class _Watch:
                 return await self._woken.wait()
         return False
 
-    def pass_or_wake(self, batch: _Batch) -> None:
-        """Move past `batch` if it comes next and calls for no line, even during a pause or a write. Otherwise wake."""
-        first, last, keys, fraction = batch
-        fraction += self._skipped_fraction
-        place = bisect_left(keys, self._prefix)
-        is_shown = place < len(keys) and keys[place].startswith(self._prefix)
-        is_next = self.since == first and self._unread == first
-        if is_next and not is_shown and last < self.until and fraction < _MAX_SKIPPED_FRACTION:
-            self.since = self._unread = last + 1
-            self._skipped_fraction = fraction
-        else:
-            self.wake()
+    @staticmethod
+    def move_or_wake(watches: Iterable[_Watch], first: int, events: Sequence[Event]) -> None:
+        """Move each watch past `events`, the changes from revision `first` on, or wake it if it must read them itself.
+
+        A watch may be pausing or writing meanwhile. Every write pays for this loop, so its usual path makes no call.
+        """
+        end, fraction, keys = events[-1][0] + 1, _fraction_of_history(events), sorted(key for _, key, _ in events)
+        lowest, highest = keys[0], keys[-1]
+        for watch in watches:
+            prefix, after, skipped = watch._prefix, watch._after_prefix, watch._skipped_fraction + fraction
+            may_be_shown = prefix <= highest and (after is None or lowest < after)
+            is_shown = may_be_shown and keys[bisect_left(keys, prefix)].startswith(prefix)
+            is_next = watch.since == first and watch._unread == first
+            if is_next and not is_shown and end <= watch.until and skipped < _MAX_SKIPPED_FRACTION:
+                watch.since = watch._unread = end
+                watch._skipped_fraction = skipped
+            else:
+                watch.wake()
 
     def keep(self, forgotten: Sequence[Event]) -> None:
         """Save the unread changes under the prefix that the history is dropping, up to the history's own limits."""
@@ -277,7 +279,7 @@ class _Watch:
             events = []
         self.since = self._kept[0][0] if self._kept else self._unread
         if shown := [event for event in events if event[1].startswith(self._prefix)]:
-            self._told, self._skipped_fraction = shown[-1][0], 0.0  # `pass_or_wake` may add to it during the write
+            self._told, self._skipped_fraction = shown[-1][0], 0.0  # `move_or_wake` may add to it during the write
             await self._write([_encode_revision(tuple(some)) for _, some in groupby(shown, key=itemgetter(0))])
         if self._told < self.since - 1:
             self._skipped_fraction += _fraction_of_history(events[bisect_left(events, (self._told + 1,)) :])

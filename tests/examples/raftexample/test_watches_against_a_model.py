@@ -222,3 +222,17 @@ def test_a_watch_is_silent_for_five_seconds_at_most(pause, has_snapshots):
         assert reader.times[:4] == pytest.approx([0, 5, 10, 15])
 
     run(main())
+
+
+@pytest.mark.parametrize("prefix", [b"", b"\xff", b"\xff\xff", b"a\xff", b"a\xfe"])
+@pytest.mark.parametrize("suffix", [b"", b"\x00", b"\xff\xff"])
+def test_a_write_at_either_end_of_a_prefix_wakes_its_watch(prefix, suffix):
+    async def main():
+        node = Node()
+        reader = Reader(node, prefix)
+        await asyncio.sleep(1)
+        node.store.apply(node.commit(command(put(prefix + suffix, b""))))
+        await asyncio.sleep(0.1)
+        assert [len(changes) for _, changes in reader.lines] == [0, 1]
+
+    run(main())
