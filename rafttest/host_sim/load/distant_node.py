@@ -9,7 +9,7 @@ import asyncio
 from contextlib import suppress
 from typing import Final
 
-from pyraft.host import GroupOptions, HostError
+from pyraft.host import GroupOptions, HostError, Limits
 from rafttest.host_sim.application import Ledger
 from rafttest.host_sim.cluster.cluster import Cluster
 from rafttest.host_sim.cluster.node import ProcessDiedError
@@ -31,16 +31,19 @@ def is_possible(sim: Simulation) -> bool:
     slow or too large for the step.
     """
     options, default = sim.options, GroupOptions()
-    group = options.group
+    group, limits = options.group, options.limits
     round_trip = _DISTANCE_SECONDS + 2 * options.latency * (1.0 + options.jitter)
     # The leader looks at a learner only on ticks, and the clocks may differ, so one tick is held in reserve.
-    timeout = min((group.election_ticks - 1) * TICK_SECONDS, options.limits.handshake_seconds)
+    election_seconds = (group.election_ticks - 1) * TICK_SECONDS
     return (
         type(sim.application) is Ledger
         and "options" not in options.faults
         and group.snapshot_entries >= default.snapshot_entries
         and group.catch_up_entries >= default.catch_up_entries
-        and round_trip < timeout
+        and group.snapshot_bytes >= default.snapshot_bytes
+        and group.catch_up_bytes >= default.catch_up_bytes
+        and limits.connections >= Limits().connections
+        and round_trip < min(election_seconds, limits.handshake_seconds, limits.ping_seconds, limits.write_seconds)
     )
 
 
