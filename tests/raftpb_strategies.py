@@ -13,6 +13,7 @@ from typing import Any, Final
 
 import pytest
 from google.protobuf.descriptor import Descriptor, FieldDescriptor
+from google.protobuf.internal import api_implementation
 from google.protobuf.message import DecodeError as PbDecodeError
 from google.protobuf.message import Message as PbMessage
 from hypothesis import settings
@@ -290,6 +291,8 @@ def corrupted(draw: st.DrawFn, values: st.SearchStrategy[bytes]) -> bytes:
 
 def agree(kind: Kind, data: bytes) -> None:
     """Our decoder and protobuf give the same verdict and the same value, but for what ours refuses on purpose."""
+    if api_implementation.Type() == "python":
+        pytest.skip("this system has only protobuf's parser in Python, whose verdict on unusual bytes is no standard")
     try:
         pb = kind.pb.FromString(data)
     except PbDecodeError:

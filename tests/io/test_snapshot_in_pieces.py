@@ -2,12 +2,12 @@
 
 import errno
 import os
-import shutil
 import sys
 import tracemalloc
 from contextlib import ExitStack
 
 import pytest
+from needs import needs_recorder
 
 from pyraft import Config, Peer, RawNode, SnapshotUnavailableError, StorageError
 from pyraft.host.snapshots.files import DiskFiles
@@ -298,6 +298,6 @@ def open_in_pieces(directory):
 
 
 @pytest.mark.long
-@pytest.mark.skipif(shutil.which("cc") is None or sys.platform != "linux", reason="needs Linux and cc")
+@needs_recorder
 def test_chunked_snapshot_files_are_recovered_after_simulated_power_failures():
     assert check_crashes(open_in_pieces, states=100, seed=2).states == 100

@@ -12,6 +12,7 @@ from unittest.mock import patch
 
 import pytest
 from hypothesis import settings
+from needs import needs_recorder
 
 from pyraft import (
     NO_LIMIT,
@@ -30,8 +31,6 @@ from pyraft.io import SqliteStorage, StorageDamagedError, StorageLockedError, sn
 from raftpb import ConfState, Entry, EntryType, HardState, Message, MessageType, Snapshot, SnapshotMetadata
 from raftpb import decode_change as decode
 from rafttest.storage import CrashError, check_crashes, check_storage
-
-needs_recorder = pytest.mark.skipif(shutil.which("cc") is None or sys.platform != "linux", reason="needs Linux and cc")
 
 
 def entries(first, last, term=1):

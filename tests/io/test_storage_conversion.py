@@ -5,12 +5,12 @@ import random
 import shutil
 import sqlite3
 import struct
-import sys
 from contextlib import closing
 from itertools import islice
 from zlib import crc32
 
 import pytest
+from needs import needs_recorder
 
 from pyraft import NO_LIMIT, StorageError
 from pyraft.io import SqliteStorage, StorageDamagedError, StorageLockedError
@@ -178,7 +178,7 @@ def moments_of_conversions(tree, home, faults):
 
 
 @pytest.mark.long
-@pytest.mark.skipif(shutil.which("cc") is None or sys.platform != "linux", reason="needs Linux and cc")
+@needs_recorder
 @pytest.mark.parametrize(
     ("format", "states", "every"),
     [(1, 3, 40), *(pytest.param(format, 12, 3, marks=pytest.mark.extended) for format in (0, 1))],

@@ -17,7 +17,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
-import sys
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Sequence
 from functools import lru_cache
@@ -42,6 +41,9 @@ MAX_CHANGES: Final = 500
 
 MAX_CHANGE_BYTES: Final = 256 << 10
 """Maximum bytes of keys and values per batch, exceeded only to complete a revision."""
+
+_NO_LAST_REVISION: Final = 2**63 - 1
+"""Beyond every revision, unlike the `sys.maxsize` of a 32-bit Python."""
 
 _UNBUFFERED: Final = {"X-Accel-Buffering": "no"}
 """Header that stops nginx from holding lines back until its buffer is full."""
@@ -203,7 +205,7 @@ class _Watch:
     ) -> None:
         self.since = since
         """The next revision to send."""
-        self.until = until if until is not None else sys.maxsize
+        self.until = until if until is not None else _NO_LAST_REVISION
         """The last revision that the client requested."""
         self.quiet_at = 0.0
         """The time at which the last line will be _QUIET_SECONDS old."""

@@ -11,6 +11,9 @@
    Every sync that is asked for adds a line with its file to FAULTY_LOG, if that is set. */
 
 #define _GNU_SOURCE
+/* Some compilers for 32 bits predefine these. glibc would then rename our pwrite to pwrite64, which we define too. */
+#undef _FILE_OFFSET_BITS
+#undef _TIME_BITS
 #include <dlfcn.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -112,7 +115,7 @@ int fsync(int fd) { FAIL_OR(SYNC, REAL(fsync)(fd)); }
 int fdatasync(int fd) { FAIL_OR(SYNC, REAL(fdatasync)(fd)); }
 ssize_t write(int fd, const void *data, size_t size) { FAIL_OR(WRITE, REAL(write)(fd, data, size)); }
 ssize_t pwrite(int fd, const void *data, size_t size, off_t at) { FAIL_OR(WRITE, REAL(pwrite)(fd, data, size, at)); }
-ssize_t pwrite64(int fd, const void *data, size_t size, off64_t at) { FAIL_OR(WRITE, REAL(pwrite64)(fd, data, size, at)); }
+int ftruncate(int fd, off_t size) { FAIL_OR(WRITE, REAL(ftruncate)(fd, size)); }
 
 /* With RWF_DSYNC it is a write and a sync, two calls; if only the sync fails, the write was made. */
 #define PWRITEV2(name, offset)                                                       \
@@ -130,7 +133,12 @@ ssize_t pwrite64(int fd, const void *data, size_t size, off64_t at) { FAIL_OR(WR
         return -1;                                                                   \
     }
 
+#ifdef RWF_DSYNC /* musl lacks the flag and the call before 1.2.5. */
 PWRITEV2(pwritev2, off_t)
+#endif
+
+#ifdef __GLIBC__ /* Only glibc has a second set of calls for 64-bit offsets. */
 PWRITEV2(pwritev64v2, off64_t)
-int ftruncate(int fd, off_t size) { FAIL_OR(WRITE, REAL(ftruncate)(fd, size)); }
+ssize_t pwrite64(int fd, const void *data, size_t size, off64_t at) { FAIL_OR(WRITE, REAL(pwrite64)(fd, data, size, at)); }
 int ftruncate64(int fd, off64_t size) { FAIL_OR(WRITE, REAL(ftruncate64)(fd, size)); }
+#endif

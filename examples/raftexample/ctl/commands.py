@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import sys
 from argparse import Namespace
 from collections.abc import Awaitable, Callable, Mapping
@@ -115,7 +116,7 @@ async def scan(cluster: Cluster, options: Namespace, output: Output) -> bool:
 
 async def watch(cluster: Cluster, options: Namespace, output: Output) -> bool:
     """Print changes as they happen, resuming on the next node if one fails."""
-    since, left = options.since, options.count if options.count is not None else sys.maxsize
+    since, left = options.since, options.count if options.count is not None else math.inf
 
     lines = 0
 

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import os
+import shutil
 import subprocess
+import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
@@ -191,3 +193,15 @@ def test_disk_fault_library_is_preloaded_even_if_its_path_has_a_space_or_colon(t
     if not (variables := Disks(tmp_path / name).environment):
         pytest.skip("needs Linux and a C compiler")
     assert b"faulty_disk.so" in subprocess.check_output(["cat", "/proc/self/maps"], env=os.environ | variables)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("compiler", ["cc -D_FILE_OFFSET_BITS=64 -D_TIME_BITS=64", "musl-gcc"])
+def test_disk_fault_library_compiles_with_64_bit_time_and_with_musl(tmp_path, monkeypatch, compiler):
+    name, _, flags = compiler.partition(" ")
+    if sys.platform != "linux" or not (program := shutil.which(name)):
+        pytest.skip(f"needs Linux and {name}")
+    (tmp_path / "cc").write_text(f'#!/bin/sh\nexec "{program}" {flags} "$@"\n')
+    (tmp_path / "cc").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
+    assert Disks(tmp_path).environment

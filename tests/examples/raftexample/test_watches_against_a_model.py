@@ -236,3 +236,17 @@ def test_a_write_at_either_end_of_a_prefix_wakes_its_watch(prefix, suffix):
         assert [len(changes) for _, changes in reader.lines] == [0, 1]
 
     run(main())
+
+
+def test_a_watch_without_a_last_revision_follows_a_restored_store_even_on_32_bits(monkeypatch):
+    async def main():
+        node = Node()
+        node.store.apply(node.commit(advance_revision(2**62)))
+        with monkeypatch.context() as patch:
+            patch.setattr("sys.maxsize", 2**31 - 1)
+            reader = Reader(node, b"mine")
+            await asyncio.sleep(1)
+        await node.write("mine")
+        assert reader.lines == [(2**62, []), (2**62 + 1, [{"key": "mine", "value": ""}])]
+
+    run(main())
