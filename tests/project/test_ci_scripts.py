@@ -1,8 +1,10 @@
 """The Makefile and the scripts in `.ci`, with stand-ins for the programs that install packages."""
 
 import os
+import re
 import shutil
 import subprocess
+import tomllib
 from pathlib import Path
 
 import pytest
@@ -35,6 +37,24 @@ def test_extended_ci_step_fails_and_prints_the_commit_if_its_python_cannot_be_in
     done = run(tmp_path, ROOT / ".ci/extended", "python-3.12", micromamba="exit 1", make="", git="echo abc")
     assert done.returncode != 0
     assert "python-3.12 failed at commit abc" in done.stdout
+
+
+@pytest.mark.parametrize(
+    ("summary", "passes"),
+    [("1 passed", True), ("1 passed, 2 warnings", True), ("1 skipped", False), ("1 passed, 1 skipped", False)],
+)
+def test_a_skipped_test_is_no_pass_for_the_lowest_versions(tmp_path, summary, passes):
+    script = """scratch=.; eval "$(sed -n '/^one_test()/,/^}/p' "$0")"; one_test"""
+    done = run(tmp_path, "bash", "-c", script, ROOT / ".ci/lowest", python=f"echo {summary} in 0.1s")
+    assert (done.returncode == 0, done.stdout) == (passes, f"{summary} in 0.1s\n")
+
+
+def test_the_lowest_versions_are_tried_for_each_extra_of_users():
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
+    script = (ROOT / ".ci/lowest").read_text(encoding="utf-8")
+    extras = set(project["optional-dependencies"]) - {"dev"}
+    assert set(re.search(r"for extra in (.*); do", script)[1].split()) == extras
+    assert set(re.findall(r"^    (\w+)\)", script, re.MULTILINE)) == extras
 
 
 def test_an_unknown_extended_step_is_refused_before_any_step_runs(tmp_path):
