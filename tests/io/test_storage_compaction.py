@@ -81,7 +81,7 @@ def test_snapshot_counts_as_begun_once_keep_snapshot_takes_its_pieces(log):
     assert list(log.snapshot().data) == [True, False]
 
 
-@pytest.mark.parametrize(("index", "keep"), [(2, 2), (2, 1), (4097, 0)])
+@pytest.mark.parametrize(("index", "keep"), [(0, 0), (2, 2), (2, 1), (4097, 0)])
 def test_snapshot_deletes_all_covered_entries_but_the_last_keep(log, index, keep):
     """The storage deletes 4,096 entries in one transaction."""
     log.save(Ready(entries=entries(6, index)))

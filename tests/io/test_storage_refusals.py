@@ -103,7 +103,7 @@ log.close()
 
 @pytest.mark.posix
 @pytest.mark.slow
-def test_child_process_that_closes_an_inherited_storage_and_exits_leaves_the_parents_files_alone(tmp_path):
+def test_forked_child_that_closes_an_inherited_storage_and_exits_leaves_the_parents_files_alone(tmp_path):
     ended = subprocess.run([sys.executable, "-c", FORKING, tmp_path / "log"], capture_output=True, check=False)
     assert (ended.returncode, ended.stderr) == (0, b"")
     with SqliteStorage(tmp_path / "log") as log:
