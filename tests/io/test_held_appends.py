@@ -25,14 +25,18 @@ def block_the_loop():
 
 
 @pytest.mark.parametrize(
-    "ready",
-    [sending(NEXT), sending(COMMIT, BEAT), Ready(entries=[SECOND], messages=[COMMIT], must_sync=True)],
+    ("ready", "arrivals"),
+    [
+        (sending(NEXT), [NEXT]),
+        (sending(BEAT, COMMIT), [COMMIT, BEAT]),
+        (Ready(entries=[SECOND], messages=[COMMIT], must_sync=True), [COMMIT]),
+    ],
     ids=["entries", "another message to the peer", "a write to the disk"],
 )
-def test_append_is_not_held_if_its_ready_has_more_than_a_commit_index(play, ready):
+def test_append_is_not_held_if_its_ready_has_more_than_a_commit_index(play, ready, arrivals):
     async def scenario(leader):
         await leader.handle(ready)
-        assert await leader.arrivals() == ready.messages
+        assert await leader.arrivals() == arrivals
 
     play(scenario)
 

@@ -115,35 +115,36 @@ async def test_transport_that_is_closed_before_start_stays_closed_and_leaves_the
         await net.start()
 
 
-def test_only_one_of_two_concurrent_starts_succeeds():
+@pytest.mark.parametrize(("other", "successes"), [("start", 1), ("close", 2)])
+def test_while_start_resolves_a_name_a_second_start_fails_and_a_close_causes_no_error(other, successes):
     async def main():
-        net = transport(raw_node(), listen="127.0.0.1:0")
-        results = await asyncio.gather(net.start(), net.start(), return_exceptions=True)
+        net = transport(raw_node(), listen="localhost:0")
+        results = await asyncio.gather(net.start(), getattr(net, other)(), return_exceptions=True)
         await net.close()
         return results
 
-    assert asyncio.run(main()).count(None) == 1
+    assert asyncio.run(main()).count(None) == successes
 
 
-@pytest.mark.parametrize("turns", range(6))
 @virtual
-async def test_close_takes_no_time_and_the_loop_of_an_aio_node_gets_no_ready_after_it(network, turns):
+async def test_loop_of_an_aio_node_gets_no_ready_after_either_of_two_concurrent_closes_has_returned(network):
     node, events = join_node(Config(id=1, storage=MemoryStorage())), []
 
     async def drive():
         async for _ in net.readies():
             events.append("ready")
 
+    async def close():
+        node.step_nowait(VOTE)
+        await net.close()
+        events.append("closed")
+
     async with transport(node) as net:
         driving = asyncio.create_task(drive())
         await asyncio.sleep(0.01)
         began = now()
-        node.step_nowait(VOTE)
-        for _ in range(turns):
-            await asyncio.sleep(0)
-    events.append("closed")
-    await driving
-    assert (events[-1], now()) == ("closed", began)
+        await asyncio.gather(close(), close(), driving)
+    assert (events, now()) == (["ready", "closed", "closed"], began)
 
 
 @pytest.mark.posix
