@@ -95,6 +95,17 @@ def test_database_copied_alone_from_a_closed_storage_opens_whatever_the_last_cal
         assert log.last_index() == 5
 
 
+def test_files_of_a_killed_node_have_its_last_vote_and_its_owner(path, tmp_path):
+    with SqliteStorage(path) as log:
+        claim(log)
+        log.save(Ready(hard_state=HardState(2, 3, 5), must_sync=True))
+        shutil.copytree(path.parent, tmp_path / "killed", ignore=shutil.ignore_patterns("log-lock"))
+    with SqliteStorage(tmp_path / "killed" / "log", strict=True) as log:
+        assert log.initial_state()[0] == HardState(2, 3, 5)
+        with pytest.raises(StorageMismatchError):
+            log.claim(2, "users")
+
+
 @pytest.mark.parametrize("write", [claim, SqliteStorage.close])
 def test_files_that_have_lost_a_claim_or_the_write_of_close_are_refused(path, write, tmp_path):
     with SqliteStorage(path) as log:
