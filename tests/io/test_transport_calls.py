@@ -387,6 +387,18 @@ async def test_readies_ticks_once_in_each_interval_however_often_it_is_woken(net
 
 
 @virtual
+async def test_readies_ticks_a_node_that_always_has_work_and_counts_a_slow_ready_as_one_tick(network):
+    node, ticks, began = Spy(1), [], now()
+    node.has_ready, node.ready = lambda: True, Ready
+    node.tick = lambda: ticks.append(now() - began)
+    async with transport(node) as net, aclosing(net.readies(tick_seconds=1)) as readies:
+        for seconds in (0.6, 0.6, 0.6, 5, 0.6, 0):
+            await anext(readies)
+            await asyncio.sleep(seconds)
+    assert ticks == pytest.approx([1.2, 6.8])
+
+
+@virtual
 async def test_readies_raises_node_stopped_error_if_the_node_stops_before_the_transport(network):
     node = join_node(Config(id=1, storage=MemoryStorage()))
     async with transport(node) as net:

@@ -6,6 +6,7 @@ import asyncio
 from functools import partial
 from random import Random
 
+import pytest
 from hosts_by_seed import FOUNDERS, KEYS, SERVERS, SLOTS, KeptMap
 from waiting import until
 
@@ -41,6 +42,7 @@ async def start(loop: VirtualLoop, network: VirtualNetwork, id: int) -> Node:
     )
 
 
+@pytest.mark.slow
 def test_ctl_replaces_a_distant_node_under_steady_writes() -> None:
     loop = VirtualLoop()
     network = loop.network = VirtualNetwork(loop, Random(1), lambda a, b: 0.0 if a == b else 0.125, lambda _: None)
