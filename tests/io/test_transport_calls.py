@@ -174,10 +174,10 @@ async def test_forked_child_cannot_send_with_the_parents_transport_and_its_close
         (beat(), TypeError, "expected a list"),
         ([beat(), b"encoded"], TypeError, "a message"),
         ([beat(), beat(0)], MisuseError, "stays in this process"),
-        ([beat(), beat(HIGHEST_ID + 1)], MisuseError, "stays in this process"),
+        ([beat(), beat(-1)], MisuseError, "stays in this process"),
         ([beat(), Message(MessageType.MsgStorageAppendResp, 2, 1)], MisuseError, "stays in this process"),
     ],
-    ids=["no list", "no message", "to nobody", "to no node", "of a storage thread"],
+    ids=["no list", "no message", "to nobody", "to the append thread", "of a storage thread"],
 )
 @virtual
 async def test_send_refuses_what_is_no_message_for_a_peer_and_sends_none_of_the_others(network, messages, error, text):
