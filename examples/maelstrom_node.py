@@ -38,6 +38,7 @@ def failure(code: int, text: str) -> Body:
 
 
 def is_plain(value: object, depth: int = MAX_DEPTH) -> bool:
+    """Return True if every node can read this JSON: it is not nested too deep, and has no NaN or infinity."""
     if isinstance(value, dict | list):
         items = value.values() if isinstance(value, dict) else value
         return depth > 0 and all(is_plain(item, depth - 1) for item in items)

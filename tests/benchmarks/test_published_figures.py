@@ -1,6 +1,7 @@
 """The figures of the README, and of the manual's first two benchmarks, are those of the stored results."""
 
 import json
+import re
 from pathlib import Path
 from statistics import geometric_mean
 
@@ -79,5 +80,6 @@ def test_readme_chart_shows_the_stored_speed_ratios_to_etcd_and_dragonboat(load)
     assert "(benchmarks/results/versus.svg)" in README
     chart = (RESULTS / "versus.svg").read_text(encoding="utf-8")
     callers = ("1", "256") if "etcd" in load else ("1", "256", "1,024")
-    for count in callers:
-        assert f"<!-- {VERSUS[f'{load} {count}'].ratio:.2f} -->" in chart  # Matplotlib names each text in a comment.
+    labels = "|".join(re.findall(r"<!-- (.*) -->", chart))  # Matplotlib names each text in a comment.
+    for one in (VERSUS[f"{load} {count}"] for count in callers):
+        assert f"|{one.ratio:.2f}|{' / '.join(one.shown()[:2])} a second|" in labels

@@ -154,7 +154,7 @@ def test_the_history_under_partitions_loss_and_kills_is_linearizable_and_all_nod
         try:
             router.loss = 0.03
             write_new_keys("n1", 1)
-            while not router.got_snapshot:  # One new leader in ten retains the log for the old one.
+            while not router.got_snapshot:  # A leader retains the log if it probes at the index of its snapshot.
                 assert len(keys) < 300, "no snapshot was sent"
                 behind = router.isolated = blocking_until(lambda: router.leader)
                 write_new_keys(other_than(behind), 25)
@@ -195,3 +195,15 @@ def test_the_program_is_executable_starts_empty_each_time_and_joins_a_line_that_
             assert ask(type="write", key=1, value=value)["type"] == "write_ok"
             assert ask(type="read", key=1)["value"] == value
         assert (process.returncode, list(tmp_path.iterdir())) == (0, [])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("arguments", "message"), [([], b"in the middle of a line"), (["--help"], b"usage: "), (["a", "b"], b"usage: ")]
+)
+def test_a_torn_last_line_or_a_wrong_command_line_ends_the_program_with_a_message(tmp_path, arguments, message):
+    lines = line_for("n1", type="init", msg_id=1, node_id="n1", node_ids=["n1"]) + b'{"src": '
+    command = [sys.executable, PROGRAM, *arguments]
+    done = subprocess.run(command, input=lines, cwd=tmp_path, capture_output=True, check=False)
+    assert (done.returncode, len(done.stderr.splitlines()), list(tmp_path.iterdir())) == (1, 1, [])
+    assert message in done.stderr

@@ -154,11 +154,24 @@ def test_the_leader_frees_the_log_of_a_follower_that_does_not_answer(group, faul
     assert group.leader.storage.last_index() - group.leader.storage.first_index() < 10
 
 
-def test_a_live_follower_is_never_reported(group):
-    for _ in range(100):
-        group.run(0.1)
-        assert {one.state.name for one in group.leader.raft.status().progress.values()} == {"StateReplicate"}
-    assert not any(message.reject for message in group.sent)
+def test_a_live_follower_is_never_reported_even_at_the_tick_that_clears_recent_active(group):
+    group.sent.clear()
+    for _ in range(10):
+        group.leader.ticks += 1  # Shift the reports against the leader's quorum checks.
+        for _ in range(20):
+            group.run(0.1)
+            assert {one.state.name for one in group.leader.raft.status().progress.values()} == {"StateReplicate"}
+    assert {message.type for message in group.sent} == {MessageType.MsgHeartbeat, MessageType.MsgHeartbeatResp}
+
+
+def test_syncs_that_take_most_of_an_election_timeout_cause_no_election(group):
+    leader = group.leader
+    for storage in group.storages.values():
+        storage.sync_seconds = 0.8
+    answers = [group.begin(leader, after=key * 0.7, type="write", key=key, value=key) for key in range(30)]
+    group.run(30)
+    assert answers == [[WRITTEN]] * 30
+    assert {node.raft.status().hard_state.term for node in group.nodes.values()} == {group.term}
 
 
 @pytest.mark.parametrize("request_", [{"type": "write", "key": 1, "value": 2}, {"type": "read", "key": 1}])

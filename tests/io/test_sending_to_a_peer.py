@@ -7,20 +7,17 @@ import asyncio
 import functools
 import logging
 from itertools import pairwise
-from random import Random
 
 import pytest
-from test_links import CountingNetwork, address, answer, append
+import test_links
+from test_links import address, answer, append
 from test_own_transport import Spy, beat, snap
 
 from pyraft import SnapshotStatus
-from pyraft.host.base.system import System
 from pyraft.host.net.frames import Kind, encode_frame, split_frame
-from pyraft.host.net.tcp import TcpStreams
 from pyraft.io import Limits, Transport
 from pyraft.io.hello import Hello
 from raftpb import Entry, Message, MessageType, decode_message, encode_message
-from rafttest.virtual.loop import VirtualLoop
 from rafttest.virtual.machine import VirtualMachine
 
 KIB, MIB = 2**10, 2**20
@@ -110,14 +107,12 @@ class Scene:
         return [round(later.opened - wire.opened, 1) for wire, later in pairwise(self.wires[before:])]
 
 
+network = test_links.network
+
+
 @pytest.fixture
-def scene(monkeypatch):
-    loop = VirtualLoop()
-    loop.network = CountingNetwork(loop, Random(1), lambda *_: 0.001, lambda _: None)
-    system = System(make_socket=loop.network.make_socket)
-    monkeypatch.setattr("pyraft.io.network.TcpStreams", functools.partial(TcpStreams, system=system))
-    yield Scene(loop.network)
-    loop.end()
+def scene(network):
+    return Scene(network)
 
 
 def virtual(test):
