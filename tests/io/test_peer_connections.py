@@ -120,7 +120,7 @@ async def test_dialled_connection_gives_way_to_one_from_the_peer_unless_it_answe
 
 
 @virtual
-async def test_ping_is_answered_and_a_silent_peer_is_pinged_and_then_dropped():
+async def test_ping_is_answered_and_a_silent_peer_is_pinged_and_then_dropped(caplog):
     async with running(ping_seconds=1):
         peer = await greet()
         await peer.say(Kind.PING)
@@ -130,6 +130,7 @@ async def test_ping_is_answered_and_a_silent_peer_is_pinged_and_then_dropped():
         assert not peer.is_dropped
         await asyncio.sleep(0.7)
         assert peer.is_dropped
+        assert "disconnected node 2: no sign of life" in caplog.text
 
 
 @pytest.mark.parametrize(("end", "logged"), [("damaged frame", "disconnected node 2"), ("stall", "has read nothing")])
