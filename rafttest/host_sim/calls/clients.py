@@ -26,6 +26,7 @@ async def use_client(turn: Turn) -> int:
     rounds = [[ask_write], [ask_read]]
     rounds += [[choose.pick((ask_write, ask_read))] * choose.rarely(1, 3) for _ in range(choose.below(6))]
     lifetime = choose.rarely(None, 0.0, 0.001, 0.004, 0.03, 0.3)
+    forward = world.has_forwarding and choose.chance(0.8)
 
     async def ask(client: Client) -> int:
         answers = 0
@@ -34,11 +35,21 @@ async def use_client(turn: Turn) -> int:
             answers += sum(await asyncio.gather(*tasks))
             if not answers:
                 break
+        if forward:
+            world.count("answers to forwarding clients", answers)
         return answers
 
     async def program() -> int:
         limits, random = turn.site.settings.limits, choose.random().random
-        client = Client(addresses, group=turn.name, seconds=seconds, tls=world.client_tls, limits=limits, random=random)
+        client = Client(
+            addresses,
+            group=turn.name,
+            seconds=seconds,
+            tls=world.client_tls,
+            limits=limits,
+            random=random,
+            forward=forward,
+        )
         async with client:
             asking = asyncio.create_task(ask(client), name=OWN_TASK)
             await asyncio.wait([asking], timeout=None if lifetime is None else lifetime * (1 + choose.below(8)) / 4)

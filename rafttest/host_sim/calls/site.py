@@ -184,7 +184,7 @@ class Site(ABC):
     def serve(self, name: str) -> None:
         """Serve the group `name` on the client port, if the group is open."""
         if self.machine(name) is not None:
-            self.server.add(self.handles[name], self._query_of(name), self._check)
+            self.server.add(self.handles[name], self._query_of(name), self._check, forward=self.world.has_forwarding)
 
     def _query_of(self, name: str) -> Callable[[bytes], bytes]:
         machine = self._machines[name]
@@ -222,6 +222,7 @@ class Site(ABC):
                     tls=tls,
                     limits=self.settings.clients,
                     system=self.host.system,
+                    forward=self.world.has_forwarding,
                 )
             self.is_listening = True
             for name in self.handles:

@@ -51,6 +51,8 @@ class World(ABC):
     """Fraction of calls that are cancelled."""
     has_quorum_reads = True
     """If True, some reads use `quorum=True`."""
+    has_forwarding = True
+    """If True, all client ports and most clients have `forward=True`."""
     longest_seconds = 60.0
     """Time limit for a call that has no timeout of its own, or a longer one than this."""
     slack_seconds = 5.0
