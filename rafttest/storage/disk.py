@@ -299,10 +299,11 @@ class Disk:
                 file.has_news = False
             return
         directory = self.numbers.get(inode)
-        rest = []
+        rest: list[Change] = []
         for change in self.name_changes:
             if change.names[0][0][0] == directory:
                 _apply(change, self.certain_names)
+                rest = list(_without_names_of(change, rest))
             else:
                 rest.append(change)
         self.name_changes = tuple(rest)
@@ -324,6 +325,14 @@ def _apply(change: Change, names: dict[Name, int]) -> None:
             names.pop(name, None)
         else:
             names[name] = file
+
+
+def _without_names_of(durable: Change, earlier: Sequence[Change]) -> Iterator[Change]:
+    """Yield what is left of `earlier` changes once `durable` has settled its entries, perhaps in two directories."""
+    settled = dict(durable.names)
+    for change in earlier:
+        if names := tuple((name, file) for name, file in change.names if name not in settled):
+            yield replace(change, names=names)
 
 
 def write_tree(tree: Tree, target: Path) -> None:

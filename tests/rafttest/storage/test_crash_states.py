@@ -37,6 +37,17 @@ def test_crash_keeps_a_synced_write_and_may_lose_a_later_unsynced_one() -> None:
     assert contents(file) == {b"one", b"one two"}
 
 
+def test_file_that_was_moved_into_a_synced_directory_does_not_return_to_its_unsynced_one() -> None:
+    disk = Disk("/root")
+    disk.create(1, "", "/root/to", 11, is_directory=True)
+    disk.sync_everything()
+    disk.create(2, "", "/root/moved", 12, is_directory=False)
+    disk.create(3, "", "/root/other", 13, is_directory=False)
+    disk.rename(4, "", "/root/moved", "/root/to/moved")
+    disk.sync_names(11)
+    assert [sorted(tree) for tree in trees(disk.cut())] == [["to", "to/moved"], ["other", "to", "to/moved"]]
+
+
 def test_a_write_is_torn_between_sectors_and_not_within_one() -> None:
     file = File(b"a" * 3 * SECTOR)
     file.write(1, "", 0, b"b" * 2 * SECTOR)
