@@ -5,6 +5,7 @@ import sys
 from contextlib import asynccontextmanager, suppress
 
 import pytest
+from signal_exits import exits_at
 from virtual_time import run
 
 from pyraft import Config, MemoryStorage, RawNode, aio
@@ -107,5 +108,16 @@ def test_cancellation_of_the_running_task_ends_a_wait_whose_time_is_already_over
             monkeypatch.setattr(aio.Node, "tick", slow_tick)
             await asyncio.wait([task], timeout=10 * TICK)
             assert task.cancelled()
+
+    run(main())
+
+
+@pytest.mark.parametrize("step", ["__init__", "__aenter__", "reschedule"])
+def test_exit_of_a_signal_handler_comes_out_of_readies_while_it_sets_its_timeout_up(step):
+    async def main():
+        node = aio.join_node(Config(id=1, storage=MemoryStorage()))
+        async with Transport(node, group="demo", peers={1: "127.0.0.1:0"}) as transport:
+            with exits_at("call", getattr(asyncio.Timeout, step)):
+                await anext(transport.readies(TICK))
 
     run(main())

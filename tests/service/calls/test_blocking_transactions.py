@@ -6,9 +6,11 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from signal_exits import exits_at
 from test_blocking_keys_locks_jobs import node  # noqa: F401
 
 from pyraft.service import NotServedError, StoredValueError, Table, connect
+from pyraft.service.tables.attempt import Attempt
 
 numbers = Table("numbers/", int)
 
@@ -69,6 +71,12 @@ def test_a_misused_or_interrupted_transaction_commits_nothing(client):
     with pytest.raises(NotServedError) as raised:
         client.transact(lambda tx: (client.close(), tx.get(numbers, "never")))
     assert not raised.value.may_still_happen
+
+
+def test_exit_of_a_signal_handler_comes_out_of_a_transaction_that_has_only_begun(client):
+    with exits_at("call", Attempt.__init__):
+        client.transact(lambda tx: 42)
+    assert client.transact(lambda tx: 42) == 42
 
 
 PROGRAM = """
