@@ -3,15 +3,18 @@
 import io
 import json
 import math
+import re
 from functools import partial
 from random import Random
 
 import pytest
+from code_blocks import ROOT
 
 from examples import maelstrom_node
 from examples.maelstrom_node import MALFORMED, NOT_SUPPORTED, TIMEOUT, UNAVAILABLE, Node
+from pyraft import ReadOnlyOption
 from pyraft.io import SqliteStorage
-from raftpb import MessageType
+from raftpb import MessageType, encode_message
 
 WRITTEN = {"type": "write_ok"}
 
@@ -220,6 +223,56 @@ def test_a_burst_of_2000_writes_with_syncs_of_20_ms_causes_no_election(group, ro
     group.run(3)
     assert answers == [[WRITTEN]] * 2000
     assert {node.raft.status().hard_state.term for node in group.nodes.values()} == {group.term}
+
+
+def test_a_paused_leader_that_was_asked_to_use_leases_reads_no_old_value(monkeypatch):
+    group = Group(monkeypatch, read_only_option=ReadOnlyOption.ReadOnlyLeaseBased)
+    paused, other = group.leader, group.follower
+    assert group.call(paused, type="write", key=1, value="old") == WRITTEN
+    group.cut_off(paused)
+    group.free_at[paused.raft.config.id] = group.now + 5
+    group.run(4.9)
+    assert group.call(other, type="write", key=1, value="new") == WRITTEN
+    assert group.call(paused, seconds=4, type="read", key=1).get("code") == TIMEOUT
+    assert group.call(other, type="read", key=1)["value"] == "new"
+
+
+def exceeds_a_datagram(message):
+    return len(encode_message(message)) > 9216  # The default limit of macOS.
+
+
+@pytest.fixture
+def udp_group(monkeypatch):
+    """A group with the options that the manual gives for UDP, and without snapshots."""
+    sizes = re.findall(r"`(max_\w+)=(\d+)`", (ROOT / "docs" / "transport.md").read_text(encoding="utf-8"))
+    monkeypatch.setattr(Storage, "snapshot_entries", 10_000)
+    group = Group(monkeypatch, **{name: int(size) for name, size in sizes})
+    group.loses = exceeds_a_datagram
+    return group
+
+
+@pytest.mark.parametrize("role", ["leader", "follower"])
+def test_on_udp_a_write_is_refused_unless_it_fits_a_datagram(udp_group, role):
+    values = ["x" * 8100, "x" * 8100, "x" * 9200, "ж" * 2000, "short"]
+    answers = [udp_group.begin(getattr(udp_group, role), type="write", key=1, value=value) for value in values]
+    udp_group.run(4)
+    assert [answer.get("code") for (answer,) in answers] == [None, None, MALFORMED, MALFORMED, None]
+
+
+@pytest.mark.slow
+def test_on_udp_a_returning_follower_gets_no_more_at_once_than_a_socket_holds(udp_group):
+    group, leader, follower = udp_group, udp_group.leader, udp_group.follower
+    group.cut_off(follower)
+    group.run(3)
+    for key, value in enumerate([1] * 300 + ["x" * 1000] * 300):
+        group.begin(leader, type="write", key=key, value=value)
+    group.run(0.5)
+    group.loses = exceeds_a_datagram
+    for _ in range(250):
+        group.sent.clear()
+        group.run(0.002)  # One round trip.
+        assert sum(len(encode_message(message)) for message in group.sent) < 100_000
+    assert len(follower.values) == 600
 
 
 def nested(depth):
