@@ -15,8 +15,8 @@ from typing import Final
 
 from .rows import ROOT, Edit, Row
 
-COPIED: Final = ("raftpb", "pyraft", "rafttest", "examples", "tests", "docs", "pyproject.toml", "README.md")
 _PACKAGES: Final = ("raftpb", "pyraft", "rafttest", "examples")
+COPIED: Final = (*_PACKAGES, "tests", "docs", "pyproject.toml", "setup.py", "c_passes.py", "README.md")
 
 
 class CopyError(Exception):
