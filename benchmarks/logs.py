@@ -153,7 +153,7 @@ WORK: Final[dict[str, Callable[[str, Path, float], Figures]]] = {
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Measure what the command line names."""
-    parser = argparse.ArgumentParser(prog="python -m benchmarks.logs", description=__doc__.partition("\n")[0])
+    parser = argparse.ArgumentParser(prog="python -m benchmarks.logs", description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("--kinds", default=",".join(KINDS), metavar="A,B")
     parser.add_argument(
         "--match", default="", metavar="TEXT", help=f"only work with this in its name: {', '.join(WORK)}"
