@@ -13,7 +13,7 @@ from needs import needs_recorder
 from power_cuts import PowerCuts, acknowledge
 
 from pyraft.host.log.directory import DATA, DataDirectoryError, kind_of, lost
-from pyraft.host.log.interface import Admission, Write
+from pyraft.host.log.interface import Admission, GroupRecord, Write
 from pyraft.host.log.kinds import choose_kind, find_kind
 from pyraft.host.log.migration import migrate
 from pyraft.host.log.segments import files, store
@@ -114,6 +114,23 @@ def test_log_that_is_lost_with_the_power_is_not_taken_for_a_new_one(kind):
             start(root, kind)
 
     PowerCuts(check, has_journal=kind == "rocksdb").after(partial(commit, kind, 0))
+
+
+def commit_after_freeing_space(kind, root):
+    log = start(root, kind)
+    log.commit([group(1), GroupRecord(2, "gone", 7, is_destroyed=True)])
+    log.maintain()  # RocksDB begins a new write-ahead log.
+    log.commit([append(1)])
+    return log
+
+
+@pytest.mark.parametrize("kind", ROCKSDB)
+def test_commit_after_a_group_was_destroyed_stays(kind):
+    def check(root, acknowledged):
+        with closing(start(root, kind)) as log:
+            assert log.load(1).last_index() == 1
+
+    PowerCuts(check, has_journal=True).after(partial(commit_after_freeing_space, kind))
 
 
 def write_to_two_write_ahead_logs(root):

@@ -5,6 +5,7 @@ import os
 import struct
 from contextlib import closing
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 from disk_setup import PLACES, RocksPlace, SegmentsPlace, entries, group, reopened, scratch, snapshot
@@ -197,10 +198,7 @@ def test_commands_refuse_segments_whose_first_start_wrote_only_zeros(node, comma
 
 @pytest.mark.parametrize(("number", "is_disk_failure"), [(errno.ENOSPC, True), (errno.EACCES, False)])
 def test_refused_start_says_whether_the_disk_has_failed(node, monkeypatch, number, is_disk_failure):
-    def fail(*arguments):
-        raise OSError(number, os.strerror(number))
-
-    monkeypatch.setattr(native, "write_at", fail)
+    monkeypatch.setattr(native, "write_at", Mock(side_effect=OSError(number, os.strerror(number))))
     with pytest.raises(DataDirectoryError) as refused:
         SegmentsPlace(node).open()
     assert refused.value.is_disk_failure == is_disk_failure
@@ -243,6 +241,13 @@ def test_damage_is_refused_instead_of_copied_with_a_new_checksum(node, data):
             write_until_copied(log)
         with pytest.raises(RuntimeError, match="earlier error"):
             log.commit([group(4)])
+
+
+def test_commit_is_refused_if_the_mark_cannot_be_read(node, monkeypatch):
+    with closing(SegmentsPlace(node).open()) as log:
+        monkeypatch.setattr(native, "read_at", Mock(side_effect=OSError(errno.EIO, "cannot read")))
+        with pytest.raises(OSError, match=r"cannot read: .*raft\.mark"):
+            log.commit([group(1)])
 
 
 def test_snapshot_that_is_damaged_after_the_start_is_not_loaded(node):

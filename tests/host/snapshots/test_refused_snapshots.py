@@ -14,6 +14,7 @@ from pyraft.host.snapshots.archive import Archive
 from pyraft.host.snapshots.inline import with_files
 from pyraft.host.snapshots.saved import decode_saved, encode_host, encode_saved
 from pyraft.host.snapshots.store import SnapshotDamagedError, SnapshotStore, snapshots_in
+from pyraft.util import native
 from raftpb import Snapshot, SnapshotMetadata
 
 pytestmark = pytest.mark.slow
@@ -63,6 +64,17 @@ def test_block_that_arrives_damaged_is_refused_and_stays_missing():
                 arriving.put(0, block)
         with pytest.raises(ValueError, match="1 are missing"):
             arriving.finish()
+
+
+def test_snapshot_is_refused_if_the_volume_of_the_data_directory_is_full(tmp_path, monkeypatch):
+    monkeypatch.setattr(native, "free_bytes", lambda path: 0 if path.is_relative_to(tmp_path) else 1 << 40)
+    with pytest.raises(OSError, match="of the 0 that are free"):
+        snapshots_in(tmp_path).receive(GROUP, in_memory().manifest)
+
+
+def test_file_that_a_snapshot_lacks_is_refused():
+    with pytest.raises(KeyError, match="other"):
+        in_memory().read("other")
 
 
 def test_damaged_saved_state_is_refused():
