@@ -16,12 +16,13 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
+from disk_setup import SqlitePlace, contents, entries, killed, reopened, write_all
 from faulty_disk import HERE, FaultyDisk, compile_library
 from real_hosts import free_addresses
 
 from pyraft.host.log import sqlite
 from pyraft.host.log.directory import DATA, DataDirectory, DataDirectoryError
-from pyraft.host.log.interface import NodesRecord
+from pyraft.host.log.interface import NodesRecord, Write
 from pyraft.host.log.kinds import find_kind
 
 MEMORY = Path("/dev/shm")
@@ -286,3 +287,19 @@ def test_a_sqlite_commit_on_a_full_disk_raises_enospc(tmp_path, monkeypatch):
     with open_log("sqlite", tmp_path) as store, pytest.raises(OSError, match="SQLITE_FULL") as caught:
         store.commit([NodesRecord("x" * 2**22)])
     assert caught.value.errno == errno.ENOSPC
+
+
+def test_sqlite_log_opens_without_room_to_rewrite_its_write_ahead_log_but_not_after_an_io_error(tmp_path, monkeypatch):
+    def fail(*_):
+        raise OSError(code, os.strerror(code))
+
+    with closing(SqlitePlace(tmp_path / "running").open()) as log:
+        write_all(log, [Write(1, entries=entries(1, 3))])
+        full, broken = (killed(tmp_path / "running", tmp_path / name) for name in ("full", "broken"))
+        written = contents(log)
+    monkeypatch.setattr("pyraft.util.native.write_at", fail)
+    code = errno.ENOSPC
+    assert reopened(full) == written
+    code = errno.EIO
+    with pytest.raises(DataDirectoryError):
+        reopened(broken)

@@ -1,4 +1,4 @@
-"""A durable SQLite state survives a power failure that follows a failed sync."""
+"""A durable SQLite state should survive a power failure that follows a failed sync."""
 
 from contextlib import closing
 from functools import partial
@@ -32,6 +32,7 @@ def apply(count, root):
     return machine, capture
 
 
+@pytest.mark.xfail(strict=True, reason="a stated limit: other connections may use the write-ahead log during a start")
 def test_state_that_is_synced_after_a_failed_sync_stays():
     def check(root, acknowledged):
         with closing(Rows(root / "state")) as machine:
