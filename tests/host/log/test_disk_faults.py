@@ -24,6 +24,7 @@ from pyraft.host.log import sqlite
 from pyraft.host.log.directory import DATA, DataDirectory, DataDirectoryError
 from pyraft.host.log.interface import NodesRecord, Write
 from pyraft.host.log.kinds import find_kind
+from pyraft.util import native
 
 MEMORY = Path("/dev/shm")
 
@@ -290,14 +291,17 @@ def test_a_sqlite_commit_on_a_full_disk_raises_enospc(tmp_path, monkeypatch):
 
 
 def test_sqlite_log_opens_without_room_to_rewrite_its_write_ahead_log_but_not_after_an_io_error(tmp_path, monkeypatch):
-    def fail(*_):
-        raise OSError(code, os.strerror(code))
+    def fail(fd, data, at, write_at=native.write_at):
+        if os.fstat(fd).st_size == wal_bytes:
+            raise OSError(code, os.strerror(code))
+        return write_at(fd, data, at)
 
     with closing(SqlitePlace(tmp_path / "running").open()) as log:
         write_all(log, [Write(1, entries=entries(1, 3))])
         full, broken = (killed(tmp_path / "running", tmp_path / name) for name in ("full", "broken"))
         written = contents(log)
-    monkeypatch.setattr("pyraft.util.native.write_at", fail)
+    wal_bytes = (full / "raft.db-wal").stat().st_size
+    monkeypatch.setattr(native, "write_at", fail)
     code = errno.ENOSPC
     assert reopened(full) == written
     code = errno.EIO
