@@ -144,15 +144,30 @@ def test_leader_that_is_deposed_during_the_check_waits_for_the_voters_announceme
     play(scenario)
 
 
-def test_removing_the_broken_voter_during_the_check_leaves_two_voters():
-    async def scenario(cluster, leader, _, broken):
-        broken.disk.is_stuck = True
-        removal = cluster.watch(leader.group.change(remove=[2]))
+@pytest.mark.parametrize("other_removal", [[4, 5], [2, 5]])
+def test_check_starts_over_if_another_change_chooses_other_voters(other_removal):
+    async def scenario(cluster, leader, *others):
+        others[2].disk.is_stuck = others[3].disk.is_stuck = True
+        removal = cluster.watch(leader.group.change(remove=[3]))
         await asyncio.sleep(1)
-        await leader.group.change(remove=[3])
-        with refused_for(3):
-            await removal
-        assert leader.group.members.voters == {1, 2}
+        await leader.group.change(remove=other_removal)
+        if 4 not in other_removal:
+            with refused_for(4):
+                await removal
+        else:
+            assert (await removal).voters == {1, 2}
+
+    play(scenario, 5)
+
+
+def test_frequent_changes_of_priority_do_not_starve_a_slow_check():
+    async def scenario(cluster, leader, _, slow):
+        slow.disk.seconds = 0.3
+        removal = cluster.watch(leader.group.change(remove=[2], wait=False))
+        for priority in range(1, 10):
+            await asyncio.sleep(0.2)
+            await leader.group.change(priorities={1: priority}, wait=False)
+        assert removal.result().goal.voters == {1, 3}
 
     play(scenario)
 
