@@ -79,8 +79,8 @@ def test_numbers_around_32_bits_are_kept(place, term):
 
 
 def test_entry_with_a_term_beyond_63_bits_is_refused(place):
-    """A compiled `Entry` raises OverflowError before the log sees it."""
-    with closing(place.open()) as log, pytest.raises((ValueError, OverflowError)):
+    """A compiled `Entry` raises TypeError before the log sees it."""
+    with closing(place.open()) as log, pytest.raises((ValueError, TypeError)):
         write_all(log, [Write(1, entries(1, 1, term=2**63))])
 
 
