@@ -561,3 +561,10 @@ def test_quorum_outage_does_not_lengthen_a_starting_nodes_wait_for_peers_to_upda
 def test_disabling_an_unknown_fault_raises_value_error():
     with pytest.raises(ValueError, match="got rain"):
         PartsRun(1, ("crash", "rain")).options()
+
+
+@pytest.mark.long
+def test_forwarding_client_has_time_to_read_a_watch_in_small_pages():
+    one = PartsRun(839)
+    assert {"forward", "thresholds"} <= set(one.options().faults)
+    assert simulate_parts(one).violation is None
