@@ -116,6 +116,18 @@ def test_log_that_is_lost_with_the_power_is_not_taken_for_a_new_one(kind):
     PowerCuts(check, has_journal=kind == "rocksdb").after(partial(commit, kind, 0))
 
 
+def sync_without_a_change(kind, root):
+    log = commit(kind, 2, root)
+    log.commit([Admission("id")])
+    acknowledge(version=2)
+    return log
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_synced_commit_that_changes_nothing_keeps_the_unsynced_one_before_it(kind):
+    PowerCuts(partial(check_log, kind), has_journal=kind == "rocksdb").after(partial(sync_without_a_change, kind))
+
+
 def commit_after_freeing_space(kind, root):
     log = start(root, kind)
     log.commit([group(1), GroupRecord(2, "gone", 7, is_destroyed=True)])

@@ -14,12 +14,16 @@ def finish(writer, index=5):
     return writer.finish(SnapshotMetadata(MEMBERS.conf_state, index, 1), MEMBERS, b"sessions", has_machine=True)
 
 
-def make(store, index=5):
+def begin(store):
     writer = store.begin(GROUP)
     for name, data in FILES.items():
         with writer.open(name) as file:
             file.write(data)
-    return finish(writer, index)
+    return writer
+
+
+def make(store, index=5):
+    return finish(begin(store), index)
 
 
 def in_memory(index=5):

@@ -2,14 +2,14 @@
 
 import asyncio
 import errno
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from unittest.mock import patch
 
 import pytest
 from needs import needs_recorder
-from power_cuts import FAULTS, PowerCuts
-from small_snapshots import FILES, GROUP, archive, assert_whole, finish, in_memory, make
+from power_cuts import FAULTS, PowerCuts, acknowledge
+from small_snapshots import FILES, GROUP, archive, assert_whole, begin, finish, in_memory, make
 
 from pyraft.host.backup import ArchiveError, SetWriter, restore, save_archive, verify, verify_all
 from pyraft.host.identity import group_number
@@ -72,6 +72,27 @@ def test_repaired_snapshot_stays_repaired(work):
         next(root.rglob("state")).write_bytes(FILES["state"].upper())
 
     PowerCuts(check_snapshot, write_damaged).after(work)
+
+
+def write_twice_at_once(root):
+    store = snapshots_in(root)
+    first, second = begin(store), begin(store)
+    with suppress(OSError):
+        finish(first)
+    finish(second)
+    acknowledge(second=True)
+
+
+def do_nothing(root):
+    pass
+
+
+def test_snapshot_stays_although_an_equal_one_has_failed_to_sync_its_name():
+    def check(root, acknowledged):
+        if "second" in acknowledged:
+            assert_whole(snapshots_in(root), in_memory().snapshot())
+
+    PowerCuts(check).after_each("failed sync", write_twice_at_once, then=do_nothing)
 
 
 def copy(root):
