@@ -80,11 +80,11 @@ def test_upgrade_raises_the_protocol_version_only_once_all_members_support_it(tm
 
             await deploy(nodes, 2, {1: 2, 2: 2})
             assert (await nodes.at(1, "upgrade", 2)).out == "group main: version 2 is already active\n"
+            await nodes.settle()
             done = await nodes.at(1, "status", "--check")
             assert done.code == 0
             assert "protocol version 1 active" in done.out
-            assert "\nno problems\n" in done.out
-            assert "\nhint: group main: all members support protocol version 2" in done.out
+            assert "no problems\nhint: group main: all members support protocol version 2" in done.out
             (result,) = (await nodes.at(2, "upgrade", "--json")).json["results"]
             expected = {"outcome": "done", "version": 2, "level": 2, "raised": ["level"], "lacking": []}
             assert result == {"group": "main", **expected}
