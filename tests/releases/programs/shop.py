@@ -88,7 +88,7 @@ def make_service(variables):
     options = GroupOptions(snapshot_entries=int(variables.pop("SNAPSHOT")), catch_up_entries=20)
     service = Service(Shop, settings=Settings.from_env({f"PYRAFT_{k}": v for k, v in variables.items()}, group=options))
 
-    @service.singleton(every=0.3, ttl=1)
+    @service.singleton(every=0.3, ttl=5)  # A commit that takes half of the ttl can cost the job its lock.
     async def often(turn):
         await service.call(Shop.note_turn, turn.number)
 
