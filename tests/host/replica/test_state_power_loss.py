@@ -1,6 +1,7 @@
-"""A durable SQLite state should survive a power failure that follows a failed sync."""
+"""A durable SQLite state survives a power failure that follows a failed sync."""
 
-from contextlib import closing
+import sqlite3
+from contextlib import closing, suppress
 from functools import partial
 
 import pytest
@@ -8,35 +9,67 @@ from needs import needs_recorder
 from power_cuts import PowerCuts, acknowledge
 
 from pyraft.host import Request, SqliteStateMachine
+from pyraft.util import native
 
 pytestmark = [pytest.mark.long, needs_recorder]
 
 
 class Rows(SqliteStateMachine):
-    schema = "CREATE TABLE IF NOT EXISTS rows (number INTEGER PRIMARY KEY)"
+    schema = "CREATE TABLE IF NOT EXISTS rows (number INTEGER PRIMARY KEY, data BLOB)"
 
     def apply_request(self, connection, request):
-        connection.execute("INSERT INTO rows VALUES (?)", (request.index,))
+        connection.execute("INSERT INTO rows VALUES (?, ?)", (request.index, request.data))
         return b""
 
 
-def apply(count, root):
+def apply(count, data, root):
     machine = Rows(root / "state")
     last = int(machine.saved() or 0)
     capture = machine.capture()  # keeps the commits in the write-ahead log
     for index in range(last + 1, last + 1 + count):
-        machine.apply([Request(index, 1, b"")])
+        machine.apply([Request(index, 1, data)])
         machine.save(b"%d" % index)
         machine.sync()
         acknowledge(index=index)
     return machine, capture
 
 
-@pytest.mark.xfail(strict=True, reason="a stated limit: other connections may use the write-ahead log during a start")
-def test_state_that_is_synced_after_a_failed_sync_stays():
+@pytest.mark.parametrize(("rows", "row_bytes"), [(3, 0), (1, 1_200_000)])
+def test_state_that_is_synced_after_a_failed_sync_stays(rows, row_bytes):
     def check(root, acknowledged):
         with closing(Rows(root / "state")) as machine:
             (count,) = machine.connection.execute("SELECT count(*) FROM rows").fetchone()
             assert count == int(machine.saved() or 0) >= acknowledged.get("index", 0)
 
-    PowerCuts(check).after_each("failed sync", partial(apply, 3), then=partial(apply, 1))
+    PowerCuts(check).after_each("failed sync", partial(apply, rows, b"x" * row_bytes), then=partial(apply, 1, b""))
+
+
+@pytest.fixture
+def other_connection(tmp_path):
+    """A connection to a closed state in `tmp_path`, whose write-ahead log restarts at the next commit."""
+    with closing(Rows(tmp_path)) as machine:
+        connection = sqlite3.connect(machine.database_path(), isolation_level=None, timeout=0)
+        connection.execute("PRAGMA wal_checkpoint")
+    with closing(connection):
+        yield connection
+
+
+def test_state_opens_while_another_connection_writes(tmp_path, other_connection):
+    other_connection.execute("BEGIN")
+    other_connection.execute("INSERT INTO rows VALUES (1, NULL)")
+    with closing(Rows(tmp_path)) as machine:
+        other_connection.execute("COMMIT")
+        assert machine.connection.execute("SELECT number FROM rows").fetchall() == [(1,)]
+
+
+def test_start_undoes_no_commit_of_another_connection(tmp_path, other_connection, monkeypatch):
+    def write_after_a_commit(fd, data, at, write_at=native.write_at):
+        if data[:3] == b"\x37\x7f\x06":  # the magic number of a write-ahead log
+            with suppress(sqlite3.OperationalError):
+                committed.extend(other_connection.execute("INSERT INTO rows VALUES (1, NULL) RETURNING number"))
+        return write_at(fd, data, at)
+
+    committed = []
+    monkeypatch.setattr(native, "write_at", write_after_a_commit)
+    with closing(Rows(tmp_path)) as machine:
+        assert machine.connection.execute("SELECT number FROM rows").fetchall() == committed
