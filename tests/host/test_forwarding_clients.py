@@ -68,6 +68,22 @@ def test_lagging_follower_checks_against_every_acknowledged_write():
     play(scenario)
 
 
+def test_follower_without_room_for_another_read_applies_a_write_later_and_once():
+    async def scenario(hosts):
+        await start_serving(hosts, GroupOptions(max_reads=1), forward=True)
+        hide_from_clients(hosts, 1, 3)
+        async with client_of(2, forward=True) as reader, client_of(2, forward=True, seconds=2) as writer:
+            await writer.propose(b"first")
+            delay_replication(hosts, to=2)
+            read = asyncio.ensure_future(reader.read())
+            await asyncio.sleep(0.1)
+            assert await writer.propose(b"second") == b"2"
+            await read
+        assert await hosts.read(1) == [b"first", b"second"]
+
+    play(scenario)
+
+
 def test_forwarding_port_does_not_check_what_it_redirects():
     async def scenario(hosts):
         checked = []

@@ -124,7 +124,7 @@ def test_a_tls_node_and_a_plaintext_node_both_log_the_mismatch(
     says = (
         ("does not speak TLS", "TLS, which this node does not use")
         if is_called
-        else ("may expect TLS", "not speak TLS")
+        else ("may expect TLS", "down behind a proxy", "not speak TLS")
     )
     assert all(text in caplog.text for text in says)
 

@@ -18,6 +18,8 @@ from pyraft.service.store.state import PartsState
 from rafttest.service import cluster as virtual
 from rafttest.service import run, start_cluster
 from rafttest.sim.deployment.cluster import Replicas
+from rafttest.virtual.connection import OUTSIDE
+from rafttest.virtual.network import directions_between
 
 TODAY = 1_800_000_000
 YEAR = 365 * 86_400
@@ -111,6 +113,26 @@ def test_a_lock_request_early_in_a_new_term_waits_for_a_token_above_the_terms_wa
         await asyncio.sleep(10)
         await nodes[1].restart()
         assert await token(nodes.client() if asks == "client" else nodes[1]) > (TODAY + 10) * 10**6
+
+    monkeypatch.setattr("pyraft.service.server.node.raise_floor", raise_floor_late)
+    run(main())
+
+
+@pytest.mark.slow
+def test_a_follower_forwards_no_lock_request_before_the_token_floor_of_a_new_term(clock, monkeypatch):
+    async def raise_floor_late(*arguments):
+        await asyncio.sleep(3)
+        await raise_floor(*arguments)
+
+    async def main():
+        nodes = await start_cluster(Service())
+        await asyncio.sleep(10)
+        successor = nodes[(await nodes.leader()).id % 3 + 1]
+        asyncio.get_running_loop().net.cut |= directions_between([OUTSIDE], [successor.id])
+        client = nodes.client(forward=True)
+        await token(client)
+        await successor.run(successor.node.group.transfer(successor.id))
+        assert await token(client) > (TODAY + 10) * 10**6
 
     monkeypatch.setattr("pyraft.service.server.node.raise_floor", raise_floor_late)
     run(main())
