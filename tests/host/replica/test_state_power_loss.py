@@ -1,5 +1,7 @@
 """A durable SQLite state survives a power failure that follows a failed sync."""
 
+import os
+import shutil
 import sqlite3
 from contextlib import closing, suppress
 from functools import partial
@@ -73,3 +75,14 @@ def test_start_undoes_no_commit_of_another_connection(tmp_path, other_connection
     monkeypatch.setattr(native, "write_at", write_after_a_commit)
     with closing(Rows(tmp_path)) as machine:
         assert machine.connection.execute("SELECT number FROM rows").fetchall() == committed
+
+
+def test_start_leaves_the_write_ahead_log_alone_on_a_nearly_full_disk(tmp_path, other_connection, monkeypatch, caplog):
+    """A copy-on-write file system would use up its free space for the rewritten blocks."""
+    (wal,) = tmp_path.glob("*-wal")
+    os.utime(wal, (0, 0))
+    usage = shutil.disk_usage(tmp_path)._replace(free=2 * wal.stat().st_size)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
+    with closing(Rows(tmp_path)):
+        assert wal.stat().st_mtime == 0
+    assert "too full to rewrite" in caplog.text
