@@ -1,7 +1,6 @@
 """A durable SQLite state survives a power failure that follows a failed sync."""
 
 import os
-import shutil
 import sqlite3
 from contextlib import closing, suppress
 from functools import partial
@@ -77,12 +76,14 @@ def test_start_undoes_no_commit_of_another_connection(tmp_path, other_connection
         assert machine.connection.execute("SELECT number FROM rows").fetchall() == committed
 
 
-def test_start_leaves_the_write_ahead_log_alone_on_a_nearly_full_disk(tmp_path, other_connection, monkeypatch, caplog):
+@pytest.mark.parametrize("is_nearly_full", [True, False], ids=["nearly full", "unknown space"])
+def test_start_leaves_the_write_ahead_log_alone_on_a_nearly_full_disk(
+    tmp_path, other_connection, monkeypatch, caplog, is_nearly_full
+):
     """A copy-on-write file system would use up its free space for the rewritten blocks."""
     (wal,) = tmp_path.glob("*-wal")
     os.utime(wal, (0, 0))
-    usage = shutil.disk_usage(tmp_path)._replace(free=2 * wal.stat().st_size)
-    monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
+    monkeypatch.setattr(native, "free_bytes", lambda _: 2 * wal.stat().st_size if is_nearly_full else None)
     with closing(Rows(tmp_path)):
-        assert wal.stat().st_mtime == 0
-    assert "too full to rewrite" in caplog.text
+        assert (wal.stat().st_mtime == 0) is is_nearly_full
+    assert ("too full to rewrite" in caplog.text) is is_nearly_full
