@@ -60,16 +60,57 @@ def test_commands_of_the_operations_guides_succeed_and_keep_the_data(tmp_path: P
     assert [line.split()[:2] for line in lines[-2:]] == [["4", "leader"], ["5", "follower"]]
 
 
+several_addresses = pytest.mark.skipif(sys.platform != "linux", reason="needs several loopback addresses")
+
+
+def on_machine(id: int, title: str) -> str:
+    """Return a line that runs a block in the background, in a machine's directory and with its id and address."""
+    block = re.sub(r"(--id |node\.sh |--bind 10\.0\.0\.)1", rf"\g<1>{id}", code_of(PAGE, title))
+    return f"(mkdir -p {id}; cd {id}; unset ${{!RAFTEXAMPLE_*}}; {block.strip()} --port 9121) >&2 &"
+
+
+def run_on_loopback(lines: list[str], tmp_path: Path) -> list[str]:
+    """The machines are 127.0.0.11 to 127.0.0.14. They use the same ports, so each must keep to its own address."""
+    command = tmp_path / "raftexample"
+    command.write_text(f'#!/bin/sh\nexec "{sys.executable}" -m examples.raftexample "$@"\n')
+    command.chmod(0o755)
+    ports = dict(zip(("9021", "9121"), free_ports(2), strict=True))
+    text = re.sub("|".join(ports), lambda found: str(ports[found[0]]), "\n".join(lines))
+    text = text.replace("10.0.0.", "127.0.0.1").replace(" ctl ", " ctl --timeout 60 ")
+    return run_in_shell(f'PATH="$PWD:$PATH"\n{text}', tmp_path)
+
+
 @pytest.mark.long
-@pytest.mark.skipif(sys.platform != "linux", reason="needs several loopback addresses")
+@several_addresses
 def test_block_for_several_machines_forms_one_cluster_that_serves_at_each_address(tmp_path: Path) -> None:
-    """The machines are 127.0.0.11 to 127.0.0.13. They use the same ports, so each must keep to its own address."""
-    peer_port, port = free_ports(2)
-    lines = [f'raftexample() {{ "{sys.executable}" -m examples.raftexample "$@"; }}']
-    for id in (1, 2, 3):
-        block = re.sub(r"(--id |--bind 10\.0\.0\.)1", rf"\g<1>{id}", code_of(PAGE, "On machine 1"))
-        block = block.replace("10.0.0.", "127.0.0.1").replace(":9021", f":{peer_port}")
-        lines.append(f"(mkdir {id}; cd {id}; {block.strip()} --port {port}) >&2 &")
+    lines = [on_machine(id, "On machine 1") for id in (1, 2, 3)]
     for id, command in (1, "put colour green"), (2, "get colour"), (3, "get colour"):
-        lines.append(f"raftexample ctl --timeout 60 --endpoints 127.0.0.1{id}:{port} {command}")
-    assert run_in_shell("\n".join(lines), tmp_path)[-2:] == ["green", "green"]
+        lines.append(f"raftexample ctl --endpoints 10.0.0.{id}:9121 {command}")
+    printed = run_on_loopback([*lines, code_of(PAGE, "Check the machines")], tmp_path)
+    assert printed[1:3] == ["green", "green"]
+    assert sorted(line.split()[1] for line in printed[-3:]) == ["follower", "follower", "leader"]
+
+
+@pytest.mark.long
+@several_addresses
+def test_leader_of_secured_machines_is_replaced_by_a_node_with_a_spare_certificate(tmp_path: Path) -> None:
+    (tmp_path / "node.sh").write_text(code_of(PAGE, "node.sh"))
+    copy = "mkdir -p $N/certs; cp node.sh $N; cp certs/{ca.pem,tokens,node-$N.pem,node-$N.key} $N/certs"
+    lines = [
+        code_of(PAGE, "Make certificates"),
+        f"for N in 1 2 3 4; do {copy}; done",
+        *(on_machine(id, "On secured machine 1") for id in (1, 2, 3)),
+        code_of(PAGE, "Check the secured machines"),
+        "raftexample ctl put colour green",
+        "raftexample ctl transfer 1",
+        on_machine(4, "On secured machine 4"),
+        code_of(PAGE, "Replace node 1"),
+        "raftexample ctl --endpoints https://10.0.0.4:9121 get colour",
+        "unset RAFTEXAMPLE_TOKEN_FILE",
+        "raftexample ctl --endpoints https://10.0.0.4:9121 get colour 2>refusal || echo refused",
+    ]
+    printed = run_on_loopback(lines, tmp_path)
+    assert [line for line in printed if line.endswith(" leads")] == ["node 1 leads", "node 2 leads"]
+    assert [line.split()[:2] for line in printed[-5:-2]] == [["2", "leader"], ["3", "follower"], ["4", "follower"]]
+    assert printed[-2:] == ["green", "refused"]
+    assert "token" in (tmp_path / "refusal").read_text()
