@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import html
 import json
+import re
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
 import pytest
 from chromium import SHIFT, Browser
+from waiting import blocking_until
 
 from pyraft import Role
 from raftpb.enums import MSG_APP, MSG_APP_RESP
@@ -459,3 +462,63 @@ def test_screenshot_flag_writes_a_png_of_the_requested_size(tmp_path: Path, caps
     content = picture.read_bytes()
     assert content.startswith(b"\x89PNG")
     assert (int.from_bytes(content[16:20], "big"), int.from_bytes(content[20:24], "big")) == (900, 600)
+
+
+OUT_OF_REACH: Final = """[...document.querySelectorAll("button, input, #list, #detail, #cluster")].filter((one) => {
+  one.scrollIntoView({ block: "center" });
+  if (getComputedStyle(document.body).overflowY === "hidden") scrollTo(0, 0);  // Only a script can scroll then.
+  const box = one.getBoundingClientRect();
+  const found = document.elementFromPoint(box.x + box.width / 2, box.y + box.height / 2);
+  return !one.contains(found) || box.right + scrollX > innerWidth + 1 || box.bottom > innerHeight + 1;
+}).map((one) => one.id || one.textContent)"""
+
+
+@pytest.mark.parametrize("size", [(390, 750), (390, 300), (720, 400), (920, 700), (1400, 300), (1400, 900)], ids=str)
+def test_every_button_and_panel_can_be_reached_in_a_small_window(browser: Browser, tmp_path: Path, size) -> None:
+    def resize(width, height):
+        browser.call(
+            "Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=1, mobile=False
+        )
+
+    timeline = made_up(300)
+    timeline.title = "seed 12345 of a program with a name that is rather long"
+    resize(*size)
+    try:
+        browser.open(written(tmp_path, timeline))
+        browser.click("#filters-button")
+        assert browser.run(OUT_OF_REACH) == []
+    finally:
+        resize(1400, 900)
+
+
+def test_lanes_follow_the_cursor_in_a_frame_that_cannot_change_its_address(browser: Browser, tmp_path: Path) -> None:
+    inner = html.escape(page(made_up(300)))
+    frame = f'<iframe width="1000" height="600" srcdoc="{inner}" onload="raftView = frames[0].raftView"></iframe>'
+    (tmp_path / "report.html").write_text(f'<!doctype html><meta charset="utf-8">{frame}', encoding="utf-8")
+    browser.call("Page.navigate", url=(tmp_path / "report.html").as_uri())
+    blocking_until(lambda: browser.run("Boolean(window.raftView) && !raftView.isDrawing && frames.length === 1"))
+    picture = "frames[0].document.getElementById('lanes').toDataURL()"
+    before = browser.run(picture)
+    browser.run("raftView.goTo(0)")
+    browser.drawn()
+    assert browser.run(picture) != before
+
+
+def test_list_of_events_takes_the_focus(browser: Browser, small: tuple[Timeline, Path]) -> None:
+    browser.open(small[1])
+    browser.press("Tab")
+    assert browser.run("document.activeElement.id") == "list"
+
+
+@pytest.mark.parametrize("scheme", [0, 1], ids=["light", "dark"])
+def test_grey_and_orange_text_has_the_contrast_that_wcag_asks_for(small: tuple[Timeline, Path], scheme) -> None:
+    def luminance(name):
+        channels = [byte / 255 for byte in bytes.fromhex(re.findall(rf"--{name}: #(\w+)", text)[scheme])]
+        red, green, blue = (one / 12.92 if one <= 0.04045 else ((one + 0.055) / 1.055) ** 2.4 for one in channels)
+        return 0.2126 * red + 0.7152 * green + 0.0722 * blue
+
+    text = small[1].read_text(encoding="utf-8")
+    for ink in ("ink-2", "ink-3", "m-heartbeat", "alarm", "m-proposal"):
+        for ground in ("paper", "raised", "sunken", "lane-2", "accent-soft", "alarm-soft"):
+            dark, light = sorted((luminance(ink), luminance(ground)))
+            assert (light + 0.05) / (dark + 0.05) >= 4.5, (ink, ground)
