@@ -1,4 +1,4 @@
-"""A node of raftexample in this process: a cluster of one, for tests of its API."""
+"""A node of raftexample in this process, for tests of its API."""
 
 from __future__ import annotations
 
@@ -9,11 +9,13 @@ from pathlib import Path
 from typing import Any
 
 import aiohttp
+from waiting import until
 from yarl import URL
 
 from examples.raftexample.node import Node
 from examples.raftexample.settings import parse
 from examples.raftexample.store import Store
+from pyraft.processes import free_ports
 
 
 class Client:
@@ -33,28 +35,38 @@ class Client:
 
 
 @asynccontextmanager
-async def serving(directory: Path, *options: str, store: Store | None = None) -> AsyncIterator[Client]:
-    """A cluster of one."""
-    arguments = [
-        "--cluster",
-        "http://127.0.0.1:0",
-        "--port",
-        "0",
-        "--data-dir",
-        str(directory / "d"),
-        "--tick-ms",
-        "10",
-    ]
-    node = Node(parse([*arguments, *options]))
+async def node_of(directory: Path, *options: str, store: Store | None = None) -> AsyncIterator[Client]:
+    """A node that may not know a leader yet."""
+    node = Node(parse(["--port", "0", "--data-dir", str(directory / "d"), "--tick-ms", "10", *options]))
     node.store = node.store if store is None else store
     await node.start()
     try:
         async with aiohttp.ClientSession() as session:
-            ask = Client(session, node)
-            assert (await ask("GET", "/nothing"))[0] == 404  # there is a leader
-            yield ask
+            yield Client(session, node)
     finally:
         await node.stop()
+
+
+@asynccontextmanager
+async def serving(directory: Path, *options: str, store: Store | None = None) -> AsyncIterator[Client]:
+    """A cluster of one."""
+    async with node_of(directory, "--cluster", "http://127.0.0.1:0", *options, store=store) as ask:
+        assert (await ask("GET", "/nothing"))[0] == 404  # there is a leader
+        yield ask
+
+
+@asynccontextmanager
+async def following(directory: Path) -> AsyncIterator[Client]:
+    """A follower of a cluster of one. It is a learner, so it never leads, however busy the machine is."""
+    first, second = (f"127.0.0.1:{port}" for port in free_ports(2))
+    async with (
+        serving(directory / "1", "--cluster", first, "--tick-ms", "100") as leader,
+        node_of(directory / "2", "--id", "2", "--join", first, "--listen", second, "--tick-ms", "100") as ask,
+    ):
+        await leader.node.group.change(learners={2: second})
+        await until(lambda: 2 in ask.node.group.members.ids)
+        assert (await ask("GET", "/nothing"))[0] == 404
+        yield ask
 
 
 def run(scenario: Coroutine[Any, Any, None]) -> None:
