@@ -19,7 +19,7 @@ _PANELS: Final = {
     ("own_loop", "dragonboat"): ("examples/own_loop, on RawNode, beside dragonboat", "#b5651d"),
     ("own_loop counting", "dragonboat"): ("the same with a store that only counts, as dragonboat's does", "#d9a066"),
 }
-_KINDS: Final = {"put": "writes", "get": "linearizable reads"}
+_KINDS: Final = {"put": "writes", "get": "linearizable reads", "stale_get": "stale reads"}
 _LONGEST: Final = 3.0
 """A longer bar ends in an arrow, so that it does not squeeze the others."""
 _GREY: Final = "#57606a"
@@ -78,7 +78,8 @@ def _name(load: Load) -> str:
     if load.kind not in _KINDS:
         return f"{load.kind}, {load.clients:,} waiting"
     size = "" if load.value_bytes == Load.value_bytes else f" of {load.value_bytes // 1024} KiB"
-    return f"{_KINDS[load.kind]}{size}, {load.clients:,} client{'' if load.clients == 1 else 's'}"
+    node = " at a follower" if load.at_follower else ""
+    return f"{_KINDS[load.kind]}{size}{node}, {load.clients:,} client{'' if load.clients == 1 else 's'}"
 
 
 def _caption(run: Run, panels: dict[tuple[str, str], list[Result]]) -> str:

@@ -57,11 +57,12 @@ def job_of(load: Load, seconds: float) -> Job:
     """Return what the clients do for a load, if a rate is measured for `seconds`. Percentiles have the same job."""
     times = _DEFAULT_SNAPSHOTS_TIMES if load.default_snapshots else LATENCY_TIMES
     kind, length = ("fixed_rate", seconds * times) if load.rate else (load.kind, seconds)
-    return Job(kind, load.clients, load.value_bytes, min(seconds, _WARM_UP_SECONDS), length, load.keys, load.rate)
+    warm_up = min(seconds, _WARM_UP_SECONDS)
+    return Job(kind, load.clients, load.value_bytes, warm_up, length, load.keys, load.rate, load.at_follower)
 
 
 def measure(side: Side, loads: Sequence[Load], seconds: float, step: Callable[[str], None]) -> dict[Load, Sample]:
-    """Start a cluster, write its keys, and put each load on its leader. Raises ClusterError, OSError."""
+    """Start a cluster, write its keys, and put each load on it. Raises ClusterError, OSError."""
     samples = {}
     answers: dict[Job, Answer] = {}
     with started(side, loads[0], seconds) as cluster:
@@ -77,7 +78,7 @@ def measure(side: Side, loads: Sequence[Load], seconds: float, step: Callable[[s
 
 
 def steady(side: Side, cluster: Cluster, load: Load, job: Job) -> Answer:
-    """Put a job on the leader. Add to its answer the `microseconds` for a request, and at a fixed rate the `snapshots`.
+    """Put a job on its node. Add to its answer the `microseconds` for a request, and at a fixed rate the `snapshots`.
 
     Raises ClusterError, OSError.
     """
@@ -96,10 +97,11 @@ def steady(side: Side, cluster: Cluster, load: Load, job: Job) -> Answer:
                 side.make_snapshot(place)
 
     leader = cluster.places[cluster.leader(side.nodes.leader)]
+    follower = next(place for place in cluster.places.values() if place is not leader)
     made_before, used_before = made(), used()
     with ThreadPoolExecutor(len(cluster.places)) as threads:
         asked = threads.map(make_snapshots, cluster.places.values())
-        answer = _run_job(side, load, leader, job)
+        answer = _run_job(side, load, follower if job.at_follower else leader, job)
         snapshots = made() - made_before
         list(asked)  # raises what they have raised
     if cluster.leader(side.nodes.leader) != leader.id:

@@ -28,6 +28,8 @@ class Load:
     """For a percentile: the writes a second, in place of `clients`."""
     default_snapshots: bool = False
     """For a percentile: the nodes make snapshots by their default policy, and are asked for none."""
+    at_follower: bool = False
+    """The clients ask a follower in place of the leader."""
 
     @property
     def is_time(self) -> bool:
@@ -53,7 +55,7 @@ class Load:
             snapshots = ", default snapshots" if self.default_snapshots else ""
             return f"{self.kind} at {self.rate:,} writes a second{snapshots}"
         size = "" if self.value_bytes == Load.value_bytes else f" of {self.value_bytes // 1024} KiB"
-        return f"{self.kind} {self.clients:,}{size}"
+        return f"{self.kind} {self.clients:,}{size}{' at a follower' if self.at_follower else ''}"
 
 
 @dataclass(frozen=True)
@@ -78,8 +80,10 @@ def _rows(
     targets: Mapping[int, float | None],
     value_bytes: int = Load.value_bytes,
     keys: int = 0,
+    *,
+    at_follower: bool = False,
 ) -> list[Row]:
-    loads = [Load(ours, kind, clients, value_bytes, keys) for clients in targets]
+    loads = [Load(ours, kind, clients, value_bytes, keys, at_follower=at_follower) for clients in targets]
     return [Row(load, replace(load, side=theirs), targets[load.clients]) for load in loads]
 
 
@@ -93,6 +97,8 @@ def _latencies(
 ROWS: Final = (
     *_rows("raftexample", "etcd", "put", {1: 1.2, 16: 1.6, 64: 1.8, 256: 1.9}),
     *_rows("raftexample", "etcd", "get", {1: 1.6, 64: 1.6}),
+    *_rows("raftexample", "etcd", "put", {1: None, 16: 1.0, 64: 1.0}, at_follower=True),
+    *_rows("raftexample", "etcd", "stale_get", {16: 1.0}, at_follower=True),
     *_rows("raftexample", "etcd", "put", {16: 1.5}, value_bytes=64 * 1024),
     *_latencies("raftexample", "etcd", 1000, {}),
     *_latencies("raftexample", "etcd", 1000, {}, default_snapshots=True),

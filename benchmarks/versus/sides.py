@@ -1,4 +1,4 @@
-"""The sides of the comparison: how the nodes of each are started, and how a load is put on its leader."""
+"""The sides of the comparison: how the nodes of each are started, and how a load is put on one of them."""
 
 from __future__ import annotations
 
@@ -32,6 +32,7 @@ class Job:
     seconds: float
     keys: int = 0
     rate: int = 0
+    at_follower: bool = False
     process: int = 0
     """For a failover: the leader's process, which the client kills."""
     followers: tuple[str, ...] = ()

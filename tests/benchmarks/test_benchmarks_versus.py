@@ -338,6 +338,19 @@ def test_benchmark_preloads_keys_then_measures_all_percentiles_in_one_run_then_a
     assert (p50.figure, p99.figure, p99.snapshots, kill) == (3, 5, 1, Sample(7))
 
 
+@pytest.mark.long
+@needs_nodes
+def test_load_at_a_follower_is_measured_there_and_apart_from_the_same_load_at_the_leader():
+    store = as_imported_here("raftexample")
+
+    def client(place, _):
+        return {"requests": 1, "a_second": 2 if store.nodes.leader(place) == place.id else 1}
+
+    loads = [row_of(text).ours for text in ("put 16", "put 16 at a follower")]
+    samples = measure(replace(store, load=client), loads, 0.05, lambda _: None)
+    assert [samples[load].figure for load in loads] == [2, 1]
+
+
 @pytest.mark.slow
 @pytest.mark.checkout
 def test_compiled_benchmark_build_includes_the_dashboard_files():

@@ -22,8 +22,14 @@ func (s grpcStore) Put(key string, value []byte) error {
 	return err
 }
 
-func (s grpcStore) Get(key string) ([]byte, error) {
-	answer, err := s.client.Get(context.Background(), key)
+func (s grpcStore) Get(key string) ([]byte, error) { return s.get(key) }
+
+func (s grpcStore) StaleGet(key string) ([]byte, error) {
+	return s.get(key, clientv3.WithSerializable())
+}
+
+func (s grpcStore) get(key string, options ...clientv3.OpOption) ([]byte, error) {
+	answer, err := s.client.Get(context.Background(), key, options...)
 	if err != nil || len(answer.Kvs) == 0 {
 		return nil, err
 	}

@@ -25,6 +25,8 @@ func (s httpStore) Put(key string, value []byte) error {
 
 func (s httpStore) Get(key string) ([]byte, error) { return s.do(http.MethodGet, key, nil) }
 
+func (s httpStore) StaleGet(key string) ([]byte, error) { return s.Get(key + "?consistency=stale") }
+
 func (s httpStore) do(method, key string, body io.Reader) ([]byte, error) {
 	request, err := http.NewRequest(method, s.url+key, body)
 	load.Check(err)

@@ -15,8 +15,16 @@ import (
 // Patience is the longest time for a connection or a failover.
 const Patience = 30 * time.Second
 
-// Store is the client of one node. Its Get is linearizable.
-type Store = load.Store
+// Store is the client of one node. Its Get is linearizable, and StaleGet asks no other node.
+type Store interface {
+	load.Store
+	StaleGet(key string) ([]byte, error)
+}
+
+// staleReads is a Store whose Get is its StaleGet.
+type staleReads struct{ Store }
+
+func (s staleReads) Get(key string) ([]byte, error) { return s.StaleGet(key) }
 
 // Connect returns a Store that so many clients will share.
 type Connect func(address string, clients int) Store
@@ -30,11 +38,13 @@ func measure(s Store, job load.Job) load.Result {
 		return s.Put(keys[client], values[client])
 	}
 	get := func(client int) error { return load.Expect(s, keys[client], values[client]) }
+	// A node acknowledges a write after it has applied it, so even a stale read there has the last value.
+	staleGet := func(client int) error { return load.Expect(staleReads{s}, keys[client], values[client]) }
 	for client := range job.Clients {
 		keys[client], values[client] = fmt.Sprintf("key-%d", client), bytes.Repeat([]byte("v"), job.ValueBytes)
 		load.Check(put(client))
 	}
-	result := load.Run(job, map[string]func(int) error{"put": put, "get": get}[job.Kind])
+	result := load.Run(job, map[string]func(int) error{"put": put, "get": get, "stale_get": staleGet}[job.Kind])
 	for client := 0; client < job.Clients && result.Error == ""; client++ {
 		load.Check(get(client))
 	}
