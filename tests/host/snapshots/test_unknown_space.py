@@ -3,12 +3,13 @@
 import asyncio
 import errno
 import os
+from contextlib import closing
 
 import pytest
 from host_cluster import Notebook
 
 from pyraft import Ready
-from pyraft.host import Host, HostOptions
+from pyraft.host import Host, HostOptions, Request, SqliteStateMachine
 from pyraft.host.snapshots.files import DiskFiles
 from pyraft.host.support import disk_space
 from pyraft.io import SqliteStorage
@@ -50,6 +51,20 @@ def test_sqlite_storage_keeps_a_large_snapshot_if_free_space_is_unknown(tmp_path
         storage.save(Ready(entries=[Entry(EntryType.EntryNormal, 1, 1, b"")], hard_state=HardState(1, 0, 1)))
         storage.keep_snapshot(1, ConfState((1,)), data)
         assert storage.snapshot().data == data
+
+
+@pytest.mark.usefixtures("silent_disk")
+def test_sqlite_state_shrinks_at_its_usual_pace_if_free_space_is_unknown(tmp_path):
+    class Statements(SqliteStateMachine):
+        def apply_request(self, connection, request):
+            connection.execute(request.data.decode())
+            return b""
+
+    with closing(Statements(tmp_path)) as machine:
+        machine.apply([Request(1, 1, b"CREATE TABLE t AS SELECT zeroblob(3000000)"), Request(2, 1, b"DELETE FROM t")])
+        machine.save(b"2")
+        assert not all(machine.reclaim_space() for _ in range(5))
+        assert machine.database_path().stat().st_size < 1 << 20
 
 
 def test_disk_of_known_size_without_free_blocks_reports_zero_free_bytes(tmp_path, monkeypatch):
