@@ -228,7 +228,7 @@ def test_node_stopped_by_a_full_disk_logs_advice_to_free_space(caplog):
 
     run(scenario())
     [stop] = [one for one in caplog.messages if "this node has stopped" in one]
-    assert ("free some space" in stop, "start it again" in stop) == (True, False)
+    assert ("free some space" in stop, "remount" in stop, "start it again" in stop) == (True, True, False)
 
 
 # -- to stop waiting for `Host.failure` is no failure, and does not hide a later one
@@ -312,5 +312,6 @@ def test_deleted_state_or_full_disk_is_not_logged_as_a_bug_in_apply(error, caplo
 
     asyncio.run(scenario())
     assert str(error) in caplog.text
+    assert ("remount the disk" in caplog.text) is not isinstance(error, DataDirectoryError)
     assert "correct `apply`" not in caplog.text
     assert "Traceback" not in caplog.text

@@ -1,9 +1,11 @@
 """A durable SQLite state survives a power failure that follows a failed sync."""
 
+import errno
 import os
 import sqlite3
 from contextlib import closing, suppress
 from functools import partial
+from unittest.mock import Mock
 
 import pytest
 from needs import needs_recorder
@@ -66,14 +68,22 @@ def test_state_opens_while_another_connection_writes(tmp_path, other_connection)
 def test_start_undoes_no_commit_of_another_connection(tmp_path, other_connection, monkeypatch):
     def write_after_a_commit(fd, data, at, write_at=native.write_at):
         if data[:3] == b"\x37\x7f\x06":  # the magic number of a write-ahead log
+            rewritten.append(at)
             with suppress(sqlite3.OperationalError):
                 committed.extend(other_connection.execute("INSERT INTO rows VALUES (1, NULL) RETURNING number"))
         return write_at(fd, data, at)
 
-    committed = []
+    committed, rewritten = [], []
     monkeypatch.setattr(native, "write_at", write_after_a_commit)
     with closing(Rows(tmp_path)) as machine:
         assert machine.connection.execute("SELECT number FROM rows").fetchall() == committed
+    assert rewritten == [0]
+
+
+def test_start_warns_if_a_quota_stops_the_rewrite(tmp_path, other_connection, monkeypatch, caplog):
+    monkeypatch.setattr(native, "write_at", Mock(side_effect=OSError(errno.EDQUOT, "Disk quota exceeded")))
+    Rows(tmp_path).close()
+    assert "rewritten only in part" in caplog.text
 
 
 @pytest.mark.parametrize("is_nearly_full", [True, False], ids=["nearly full", "unknown space"])
