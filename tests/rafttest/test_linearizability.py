@@ -185,3 +185,13 @@ def test_checker_agrees_with_brute_force_over_all_orders(history: list[Op]) -> N
 def test_unanswered_reads_do_not_hide_a_stale_read():
     history = [get(None, 0) for _ in range(100)] + [put(1, 1, 2), put(2, 3, 4), get(1, 5, 6)]
     assert judge(history, budget=1000).verdict is Verdict.ILLEGAL
+
+
+def test_swap_may_return_the_value_of_an_unanswered_swap():
+    class Swaps(KeyValue):
+        def step(self, state, call, result, is_open):
+            return is_open or result == state, call.value
+
+    answered = Operation(Put("k", 2), 1, 1, 2)
+    assert check(Swaps(), [put(1, 0), answered]).verdict is Verdict.LEGAL
+    assert check(Swaps(), [answered]).verdict is Verdict.ILLEGAL

@@ -1,0 +1,141 @@
+"""Each check of safety fails a run of `sim-loop` that has a mistake in its program."""
+
+import sys
+from functools import partial
+from unittest.mock import patch
+
+import pytest
+from loop_programs import TUTORIAL, LogFile, OwnIo, Streams, Tutorial
+from planting import altered, assert_found, finds, instead_of
+
+from pyraft import RawNode, Ready
+from pyraft.io import SqliteStorage
+from raftpb import ConfChange, ConfChangeType, ConfState, HardState, MessageType, Snapshot, SnapshotMetadata
+from rafttest.linearizability import KeyValue
+from rafttest.loop_sim import run
+from rafttest.virtual.process import PROCESS
+
+pytestmark = pytest.mark.slow
+
+
+@instead_of(Tutorial, "create_node")
+def founds_alone(_, create, place, storage):
+    with patch.object(TUTORIAL, "INITIAL_MEMBERS", [place.id]):
+        return create(place, storage)
+
+
+@instead_of(Tutorial, "create_node")
+def starts_from_a_snapshot_of_itself(_, create, place, storage):
+    snapshot = Snapshot(b"", SnapshotMetadata(ConfState([place.id]), index=100 * place.id, term=1))
+    if place.is_first_start:
+        storage.save(Ready(snapshot=snapshot, hard_state=HardState(1, 0, 100 * place.id), must_sync=True))
+    return create(place, storage)
+
+
+@instead_of(TUTORIAL.Replica, "apply_entry")
+def adds_its_own_learner(replica, apply, entry):
+    apply(entry)
+    if entry.index == 3:
+        replica.node.apply_conf_change(ConfChange(ConfChangeType.ConfChangeAddLearnerNode, 5 + replica.node.config.id))
+
+
+@instead_of(TUTORIAL.Replica, "apply_entry")
+def stores_its_id(replica, apply, entry):
+    apply(entry)
+    replica.state["id"] = replica.node.config.id
+    replica.index = entry.index
+
+
+class ReportsApplied(Tutorial):
+    def applied(self, replica):
+        return getattr(replica, "index", 0)
+
+
+class WrongAfterRestart(TUTORIAL.Replica):
+    """Its state is right again as soon as it applies an entry or receives a snapshot."""
+
+    def restore(self, snapshot):
+        is_restart = not self.state and snapshot.data and self.node.basic_status().applied == snapshot.metadata.index
+        super().restore(snapshot)
+        if is_restart:
+            self.state["stray"] = 1
+
+    def apply_entry(self, entry):
+        self.state.pop("stray", None)
+        super().apply_entry(entry)
+
+
+def does_not_sync(when):
+    return instead_of(SqliteStorage, "save")(lambda _, save, ready: save(altered(ready, when, must_sync=False)))
+
+
+@instead_of(LogFile, "save")
+def saves_no_vote(_, save, ready):
+    save(altered(ready, hard_state=altered(ready.hard_state, vote=0)))
+
+
+@instead_of(Streams, "send")
+def changes_messages(_, send, messages):
+    send([altered(m, context=b"other") for m in messages])
+
+
+@instead_of(LogFile, "load")
+def node_1_loads_one_write(_, load):
+    return load()[:1] if PROCESS.get().machine == 1 else load()
+
+
+@instead_of(RawNode, "ready")
+def votes_again_at_a_heartbeat(_, make_ready):
+    ready, vote = make_ready(), {"type": MessageType.MsgVoteResp, "to": lambda m: min({1, 2, 3} - {m.to, m.from_})}
+    return altered(
+        ready, messages=[altered(m, lambda m: m.type is MessageType.MsgHeartbeatResp, **vote) for m in ready.messages]
+    )
+
+
+@instead_of(Tutorial, "execute")
+def reads_another_key(_, execute, replica, line):
+    return execute(replica, line.replace("get a", "get b"))
+
+
+class Refusing(Tutorial):
+    def has_no_effect(self, error):
+        return True
+
+
+async def refuse(*_):
+    raise TimeoutError
+
+
+MISTAKES = [
+    finds("one-leader: .* both lead in term", starts_from_a_snapshot_of_itself),
+    finds("equal-logs: .* a different one there", founds_alone),
+    finds("equal-members: .* the learners", adds_its_own_learner),
+    finds("equal-states: .* define Program.applied", stores_its_id),
+    finds("equal-states: .* complete copy of it.\n", stores_its_id, program=ReportsApplied),
+    finds("equal-states: .*stray.*restarted from", patch.object(Tutorial, "replica", WrongAfterRestart), seconds=2),
+    finds("saved-first: .* grants its vote", does_not_sync(lambda ready: not ready.entries)),
+    finds("saved-first: .* acknowledges entry", does_not_sync(lambda ready: not ready.hard_state)),
+    finds("saved-first: .* has called advance", does_not_sync(lambda ready: ready.entries), size=1),
+    finds("(saved-first|votes): .* acknowledged entry .* has restarted", node_1_loads_one_write, program=OwnIo),
+    finds("saved-first: .* applied entry .* has restarted", node_1_loads_one_write, program=OwnIo, size=1),
+    finds("votes: .* has voted for", saves_no_vote, program=OwnIo),
+    finds("votes: .* two candidates", votes_again_at_a_heartbeat, program=OwnIo),
+    finds("unchanged-messages: .* no node has sent", changes_messages, program=OwnIo),
+    finds("linearizable: .*Get", reads_another_key),
+    finds("progress: .* every call is refused", patch.object(Refusing, "call", refuse), program=Refusing, size=1),
+    finds("no-exception: .*ZeroDivisionError", patch.object(Tutorial, "make_call", lambda *_: 1 / 0)),
+    finds("no-exception: .*KeyError", patch.object(KeyValue, "step", lambda *_: {}["model"]), size=1),
+    finds("no-exception: .*IndexError", patch.object(OwnIo, "state", lambda *_: [].pop()), program=OwnIo),
+    finds("no-exception: .*SystemExit", patch.object(Tutorial, "start", lambda *_: sys.exit(3))),
+]
+
+
+def run_seed(seed, program=Tutorial, size=3, seconds=0):
+    with patch.object(TUTORIAL, "INITIAL_MEMBERS", list(range(1, size + 1))):
+        return run(seed, program=program(), size=size, seconds=seconds, without=["last-lag", "last-member"], pages=None)
+
+
+@pytest.mark.parametrize(("text", "mistake", "options"), MISTAKES)
+def test_run_with_a_mistake_fails_with_the_text_of_its_check(text, mistake, options):
+    with mistake:
+        assert_found(text, partial(run_seed, **options))
