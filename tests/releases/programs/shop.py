@@ -3,6 +3,7 @@
 shop.py node VARIABLE=VALUE...    a node
 shop.py load ADDRESSES NAME       writes until its standard input ends, a line for each round; then checks it all
 shop.py load ADDRESSES NAME tables    also with transactions, which need level 2
+shop.py load ADDRESSES NAME forward   stays at a follower, from 0.14 on
 shop.py fill ADDRESSES NAME       writes a little of everything, and dies with a lock
 shop.py show ADDRESSES            prints all that a client can see, as JSON
 """
@@ -183,7 +184,8 @@ async def show(client):
 
 
 async def run_client(work, addresses, *more):
-    async with AsyncClient(Shop, addresses, seconds=60) as client:
+    options = {"forward": True} if "forward" in more else {}
+    async with AsyncClient(Shop, addresses, seconds=60, **options) as client:
         await work(client, *more)
 
 
