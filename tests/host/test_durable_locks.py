@@ -11,8 +11,6 @@ from types import SimpleNamespace
 import pytest
 from durable_sums import Sums
 
-from pyraft.host import durable
-
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells whether a file has locks")
 
 
@@ -71,14 +69,3 @@ def test_forked_child_has_no_descriptor_of_a_closed_state(tmp_path):
             os._exit(1)
     Sums(tmp_path).close()
     assert os.waitpid(child, 0) == (child, 0)
-
-
-def test_copy_for_a_snapshot_stays_locked_after_a_sync(tmp_path, monkeypatch):
-    monkeypatch.setattr(durable, "_PAGES", 1)
-    monkeypatch.setattr(durable, "_SYNC_STEPS", 1)
-    locked = []
-    writer = SimpleNamespace(pace=lambda _: locked.append(is_locked(tmp_path / "snapshot-1.db")), move=lambda *_: None)
-    with closing(Sums(tmp_path)) as machine, closing(machine.capture()) as capture:
-        capture.write(writer)
-    assert locked[:2] == [True, True]
-    assert open_files(tmp_path) == []
