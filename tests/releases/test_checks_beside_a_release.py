@@ -36,9 +36,7 @@ class HangingNodes(Nodes):
                 return str(error)
 
 
-@pytest.mark.parametrize(
-    ("release", "leader"), [*cases_since(V0_13, 1, always=[V0_13]), *(extended(one, 2) for one in since(V0_13))]
-)
+@pytest.mark.parametrize(("release", "leader"), [*cases_since(V0_13, 1), *(extended(one, 2) for one in since(V0_13))])
 def test_commands_of_each_version_work_at_nodes_of_the_other(tmp_path, release, leader):
     """Nodes 1 and 3 run the release. 0.13 is the last one that announces no hung disk."""
 
