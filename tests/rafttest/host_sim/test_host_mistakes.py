@@ -183,6 +183,12 @@ async def closes_beside_a_thread(host, close):
     await close()
 
 
+@instead_of(Node, "_live")
+async def uses_files_after_closing(node, live, *arguments):
+    await live(*arguments)
+    node.files.names("")
+
+
 @instead_of(ClientServer, "add")
 def keeps_the_first_query(server, add, group, query, *arguments, **options):
     add(group, vars(server).setdefault(f"query of {group.name}", query), *arguments, **options)
@@ -269,6 +275,7 @@ MISTAKES = [
     ),
     finds("H18: a client is closed", returns_at_once(Client, "close"), remote_clients=2),
     finds("H18: .* log is still open", patch.object(_Store, "close", nothing), clients=0),
+    finds("H18: .* on a file", uses_files_after_closing, faults={"stop": 0.3}, clients=0),
     finds("H19: .* follows leader_started", announces(STARTED, lambda term: [(STARTED, term), (STARTED, term + 1)])),
     finds("H19: .*started.0. follows", announces(STARTED, lambda _: [(STARTED, 0)])),
     finds("H19: .* without leader_started", announces(STARTED, lambda term: [(STOPPED, term)])),

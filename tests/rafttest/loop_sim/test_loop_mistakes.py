@@ -1,18 +1,21 @@
 """Each check of safety fails a run of `sim-loop` that has a mistake in its program."""
 
+import asyncio
+import logging
 import sys
 from functools import partial
 from unittest.mock import patch
 
 import pytest
 from loop_programs import TUTORIAL, LogFile, OwnIo, Streams, Tutorial
-from planting import altered, assert_found, finds, instead_of
+from planting import altered, assert_found, finds, instead_of, nothing
 
 from pyraft import RawNode, Ready
 from pyraft.io import SqliteStorage
 from raftpb import ConfChange, ConfChangeType, ConfState, HardState, MessageType, Snapshot, SnapshotMetadata
 from rafttest.linearizability import KeyValue
 from rafttest.loop_sim import run
+from rafttest.loop_sim.options import FAULT_NAMES
 from rafttest.virtual.process import PROCESS
 
 pytestmark = pytest.mark.slow
@@ -84,12 +87,23 @@ def node_1_loads_one_write(_, load):
     return load()[:1] if PROCESS.get().machine == 1 else load()
 
 
-@instead_of(RawNode, "ready")
-def votes_again_at_a_heartbeat(_, make_ready):
-    ready, vote = make_ready(), {"type": MessageType.MsgVoteResp, "to": lambda m: min({1, 2, 3} - {m.to, m.from_})}
-    return altered(
-        ready, messages=[altered(m, lambda m: m.type is MessageType.MsgHeartbeatResp, **vote) for m in ready.messages]
-    )
+def answers_heartbeats_with(**fields):
+    @instead_of(RawNode, "ready")
+    def mistake(_, make_ready):
+        ready = make_ready()
+        messages = [altered(m, lambda m: m.type is MessageType.MsgHeartbeatResp, **fields) for m in ready.messages]
+        return altered(ready, messages=messages)
+
+    return mistake
+
+
+def calls_soon(*call, **options):
+    @instead_of(TUTORIAL.Replica, "run")
+    async def mistake(_, run_loop):
+        asyncio.get_running_loop().call_soon(partial(*call, **options))
+        await run_loop()
+
+    return mistake
 
 
 @instead_of(Tutorial, "execute")
@@ -106,6 +120,9 @@ async def refuse(*_):
     raise TimeoutError
 
 
+votes_again = answers_heartbeats_with(type=MessageType.MsgVoteResp, to=lambda m: min({1, 2, 3} - {m.to, m.from_}))
+acknowledges_too_much = answers_heartbeats_with(type=MessageType.MsgAppResp, index=99)
+
 MISTAKES = [
     finds("one-leader: .* both lead in term", starts_from_a_snapshot_of_itself),
     finds("equal-logs: .* a different one there", founds_alone),
@@ -118,21 +135,29 @@ MISTAKES = [
     finds("saved-first: .* has called advance", does_not_sync(lambda ready: ready.entries), size=1),
     finds("(saved-first|votes): .* acknowledged entry .* has restarted", node_1_loads_one_write, program=OwnIo),
     finds("saved-first: .* applied entry .* has restarted", node_1_loads_one_write, program=OwnIo, size=1),
+    finds("saved-first: .* acknowledged entry 99", acknowledges_too_much, program=OwnIo, without=FAULT_NAMES),
     finds("votes: .* has voted for", saves_no_vote, program=OwnIo),
-    finds("votes: .* two candidates", votes_again_at_a_heartbeat, program=OwnIo),
+    finds("votes: .* two candidates", votes_again, program=OwnIo),
     finds("unchanged-messages: .* no node has sent", changes_messages, program=OwnIo),
     finds("linearizable: .*Get", reads_another_key),
+    finds("progress: .* there is no leader", patch.object(Streams, "send", nothing), program=OwnIo),
+    finds("progress: .* still fail .TimeoutError", patch.object(Tutorial, "call", refuse), size=1),
     finds("progress: .* every call is refused", patch.object(Refusing, "call", refuse), program=Refusing, size=1),
     finds("no-exception: .*ZeroDivisionError", patch.object(Tutorial, "make_call", lambda *_: 1 / 0)),
     finds("no-exception: .*KeyError", patch.object(KeyValue, "step", lambda *_: {}["model"]), size=1),
     finds("no-exception: .*IndexError", patch.object(OwnIo, "state", lambda *_: [].pop()), program=OwnIo),
-    finds("no-exception: .*SystemExit", patch.object(Tutorial, "start", lambda *_: sys.exit(3))),
+    finds(
+        "no-exception: .*SystemExit.*at the start", patch.object(Tutorial, "start", lambda *_: sys.exit("at the start"))
+    ),
+    finds("no-exception: .*SystemExit.*in a callback", calls_soon(sys.exit, "in a callback")),
+    finds("no-exception: .*EOFError", calls_soon(logging.getLogger("pyraft.io").error, "failed", exc_info=EOFError())),
 ]
 
 
-def run_seed(seed, program=Tutorial, size=3, seconds=0):
+def run_seed(seed, program=Tutorial, size=3, seconds=0, without=()):
+    without = ["last-lag", "last-member", *without]
     with patch.object(TUTORIAL, "INITIAL_MEMBERS", list(range(1, size + 1))):
-        return run(seed, program=program(), size=size, seconds=seconds, without=["last-lag", "last-member"], pages=None)
+        return run(seed, program=program(), size=size, seconds=seconds, without=without, pages=None)
 
 
 @pytest.mark.parametrize(("text", "mistake", "options"), MISTAKES)

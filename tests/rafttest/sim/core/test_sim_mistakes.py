@@ -25,6 +25,7 @@ from raftpb.enums import (
     MSG_VOTE_RESP,
 )
 from rafttest.seeds.violation import Violation
+from rafttest.sim.core.checker import oracle
 from rafttest.sim.core.checker.determinism import check_repeats
 from rafttest.sim.core.cluster import frame, log_file, ready_driver
 from rafttest.sim.core.cluster.disk import SimDisk
@@ -89,6 +90,11 @@ def receives(*kinds, **fields):
 
 def progress(**change):
     return returns("status", progress=lambda s: {id: altered(one, **change) for id, one in s.progress.items()})
+
+
+def changes_lead_to(**members):
+    """Make the rule for changes wrong. The core is compared with that rule, so only its results can show this."""
+    return patch.object(oracle, "change", lambda *_: ConfState(**members))
 
 
 def leads(status):
@@ -278,6 +284,9 @@ MISTAKES = [
     finds("S14: .* by the log it is", returns("apply_conf_change", learners=(9,)), **CHANGES),
     finds("S14: the snapshot", ready(**part("snapshot", **part("metadata", conf_state=STRANGERS))), **SNAPSHOTS),
     finds("S14: .* the members are", returns("status", progress={})),
+    finds("S14: the configuration after", changes_lead_to(voters=[]), **CHANGES),
+    finds("S14: .* leads from", changes_lead_to(voters=[1]), **CHANGES),
+    finds("S14: .* do not meet", changes_lead_to(voters=[1], voters_outgoing=[1]), **CHANGES),
     finds("S15: .* no voter", status(when=lambda s: not s.is_member, soft_state=CANDIDATE), spares=1),
     finds("S16: .* does it again", ready(read_states=lambda r: r.read_states * 2)),
     finds("S16: .* committed when asked", ready(**each("read_states", index=1))),
@@ -296,6 +305,7 @@ MISTAKES = [
     finds("S24: .* although it refused", core(step=tick_at_a_stray_message), misdirect=0.2),
     finds("S24: ZeroDivisionError escaped", core(advance=lambda _: 1 / 0)),
     finds("S25: .* has match", progress(next=0)),
+    finds("S25: .* has match 98", progress(match=98, next=99)),
     finds("S25: .* falls from", progress(when=lambda one: one.match > 20, match=0)),
     finds("S25: .* believes that", progress(match=lambda one: one.next - 1)),
     finds("S25: a node suspects", status(**part("anomalies", log_loss_suspected="for no reason"))),
