@@ -10,7 +10,7 @@ from functools import partial
 from unittest.mock import patch
 
 import pytest
-from planting import altered, assert_found, finds, instead_of, nothing
+from mistake_tables import altered, assert_found, finds, instead_of, nothing
 
 from pyraft.host import Client, ClientServer, Group, Host, Members, NotServedError
 from pyraft.host.log.interface import Write

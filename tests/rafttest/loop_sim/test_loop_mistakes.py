@@ -8,7 +8,7 @@ from unittest.mock import patch
 
 import pytest
 from loop_programs import TUTORIAL, LogFile, OwnIo, Streams, Tutorial
-from planting import altered, assert_found, finds, instead_of, nothing
+from mistake_tables import altered, assert_found, finds, instead_of, nothing
 
 from pyraft import RawNode, Ready
 from pyraft.io import SqliteStorage

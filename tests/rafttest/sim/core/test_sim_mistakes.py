@@ -8,7 +8,7 @@ from random import Random
 from unittest.mock import patch
 
 import pytest
-from planting import altered, assert_found, finds, instead_of, nothing
+from mistake_tables import altered, assert_found, finds, instead_of, nothing
 
 from pyraft import NodeFailedError, RawNode, Role, SoftState
 from raftpb import ConfState, Entry, Message, Snapshot, SnapshotMetadata
