@@ -7,6 +7,7 @@ import sys
 import threading
 import time
 from contextlib import contextmanager, suppress
+from unittest.mock import Mock
 
 import pytest
 from loop_programs import doing
@@ -104,3 +105,20 @@ def test_traced_run_keeps_the_profiler_of_its_user():
             assert sys.getprofile() is profile
         finally:
             sys.setprofile(None)
+
+
+def test_run_whose_every_call_is_traced_sets_no_profiler(monkeypatch):
+    """That is how coverage.py traces, and `sys.getprofile` does not show a profiler such as yappi."""
+
+    def trace(frame, *_):
+        frame.f_trace_lines = False
+        return trace
+
+    monkeypatch.setattr(sys, "setprofile", Mock())
+    before = sys.gettrace()
+    sys.settrace(trace)
+    try:
+        assert "calls time.sleep" in str(simulate(sleep))
+    finally:
+        sys.settrace(before)
+    sys.setprofile.assert_not_called()
