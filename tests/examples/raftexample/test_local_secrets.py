@@ -1,4 +1,4 @@
-"""`raftexample local --secure` on a file system without permissions, such as WSL's Windows drives."""
+"""`raftexample local --secure` with files that it cannot use, as on WSL's Windows drives."""
 
 import pytest
 
@@ -16,3 +16,12 @@ def test_secure_cluster_ends_with_one_line_if_every_user_may_change_its_secrets(
     (line,) = "".join(capsys.readouterr()).splitlines()
     assert "(mode 0777)" in line
     assert "--data-dir on another file system" in line
+
+
+@pytest.mark.parametrize(("directory", "named"), [(".", "operator.token"), ("file/data", "data")])
+def test_cluster_ends_with_one_line_without_its_token_or_directory(tmp_path, capsys, directory, named):
+    (tmp_path / "certs").mkdir()
+    (tmp_path / "file").touch()
+    assert main(["local", "--secure", "--data-dir", str(tmp_path / directory)]) == 1
+    (line,) = "".join(capsys.readouterr()).splitlines()
+    assert line.endswith(f"{named}'")
