@@ -95,6 +95,10 @@ class Depot(State):
         self.notes += [text] * times
 
     @command
+    def ping(self, times: int = 1) -> None:
+        """Is called last, so that the log has an omitted argument even if a late snapshot covers every `note`."""
+
+    @command
     def faulty(self) -> None:
         """The reader has it corrected, so only the verdict in the log keeps it from counting."""
         self.notes.append("skipped")
@@ -214,7 +218,7 @@ async def write(apps):
 
     # While a member is down, the others mark a call that fails, and wait for a verdict.
     await apps[2].stop()
-    await app.call(Depot.note, "no copy", 0)  # the others have a leader
+    await app.call(Depot.ping)  # the others have a leader
     call, earlier = asyncio.create_task(app.call(Depot.hopeless)), marks()
     await until(lambda: len(marks() - earlier) == 2 or call.done())
     assert not call.done()
