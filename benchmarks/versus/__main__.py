@@ -20,7 +20,7 @@ from benchmarks.versus.measuring import LATENCY_TIMES, by_cluster, job_of, measu
 from benchmarks.versus.ours import build_of, checkout_path
 from benchmarks.versus.profile import profile, show_profile
 from benchmarks.versus.results import COLUMNS, LEGEND, Result, Run, Sample
-from benchmarks.versus.rows import BEFORE, FAILOVER, ROWS, Load, Row, rows_beside_before
+from benchmarks.versus.rows import BEFORE, FAILOVER, RESTART, ROWS, Load, Row, rows_beside_before
 from benchmarks.versus.sides import Side, our_sides, peers
 from benchmarks.versus.terminal import progress, terminal_table
 
@@ -95,10 +95,10 @@ def compare(console: Console, every: Mapping[str, Side], rows: Sequence[Row], op
 
 
 def chosen_loads(rows: Sequence[Row], options: argparse.Namespace) -> list[Load]:
-    """Return the loads that will run. A profile leaves out the peers and the failover, and runs each job once."""
+    """Return the loads that will run. A profile has no peer, failover or restart, and runs each job once."""
     loads = list(dict.fromkeys(load for row in rows for load in (row.ours, row.theirs)))
     if options.profile:
-        ours = [load for load in loads if load.side not in peers() and load.kind != FAILOVER]
+        ours = [load for load in loads if load.side not in peers() and load.kind not in (FAILOVER, RESTART)]
         return list({(load.side, load.setup, job_of(load, options.seconds)): load for load in ours}.values())
     return loads
 

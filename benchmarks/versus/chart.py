@@ -11,7 +11,7 @@ from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 
 from benchmarks.versus.results import Result, Run
-from benchmarks.versus.rows import FAILOVER, Load
+from benchmarks.versus.rows import DELETE, FAILOVER, RESTART, Load
 
 _PANELS: Final = {
     ("raftexample", "etcd"): ("raftexample, the key-value store, beside etcd", "#1b6ca8"),
@@ -19,7 +19,15 @@ _PANELS: Final = {
     ("own_loop", "dragonboat"): ("examples/own_loop, on RawNode, beside dragonboat", "#b5651d"),
     ("own_loop counting", "dragonboat"): ("the same with a store that only counts, as dragonboat's does", "#d9a066"),
 }
-_KINDS: Final = {"put": "writes", "get": "linearizable reads", "stale_get": "stale reads"}
+_KINDS: Final = {
+    "put": "writes",
+    "get": "linearizable reads",
+    "stale_get": "stale reads",
+    DELETE: "deletions",
+    "txn": "transactions",
+    "page": "pages of ten keys",
+    "watched_put": "writes that 100 watches show",
+}
 _LONGEST: Final = 3.0
 """A longer bar ends in an arrow, so that it does not squeeze the others."""
 _GREY: Final = "#57606a"
@@ -73,13 +81,14 @@ def _draw(axes: Axes, results: list[Result], title: str, colour: str) -> None:
 def _name(load: Load) -> str:
     if load.kind == FAILOVER:
         return "next write after kill -9 of the leader"
-    if load.rate:
+    if load.rate or load.kind == RESTART:
         return load.label
+    plural = "" if load.clients == 1 else "s"
     if load.kind not in _KINDS:
-        return f"{load.kind}, {load.clients:,} waiting"
+        return f"{load.kind}, {load.clients:,} caller{plural}"
     size = "" if load.value_bytes == Load.value_bytes else f" of {load.value_bytes // 1024} KiB"
     node = " at a follower" if load.at_follower else ""
-    return f"{_KINDS[load.kind]}{size}{node}, {load.clients:,} client{'' if load.clients == 1 else 's'}"
+    return f"{_KINDS[load.kind]}{size}{node}, {load.clients:,} client{plural}"
 
 
 def _caption(run: Run, panels: dict[tuple[str, str], list[Result]]) -> str:

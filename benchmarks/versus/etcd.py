@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from base64 import b64encode
 from collections.abc import Mapping
 from typing import Final, cast
 
@@ -41,6 +42,12 @@ class Etcd:
         leader = status.get("leader", "0")
         names = [member.get("name", "") for member in answer["members"] if member["ID"] == leader]
         return int(names[0].removeprefix("node-") or 0) if names else 0
+
+
+def has_key(place: Place, key: str) -> bool:
+    """Ask a node for a key, by a linearizable read. Raises OSError if it does not answer."""
+    answer = ask(place.client, "/v3/kv/range", {"key": b64encode(key.encode()).decode()})
+    return "kvs" in cast(Mapping[str, object], answer)
 
 
 def _url(address: Address) -> str:

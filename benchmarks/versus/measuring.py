@@ -6,7 +6,7 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from itertools import groupby
 from pathlib import Path
@@ -14,7 +14,7 @@ from typing import Final
 
 from benchmarks.versus.cluster import Cluster, ClusterError, Command, Place
 from benchmarks.versus.results import Sample
-from benchmarks.versus.rows import FAILOVER, Load
+from benchmarks.versus.rows import DELETE, FAILOVER, RESTART, Load
 from benchmarks.versus.sides import Answer, Job, Side, client_address
 
 LATENCY_TIMES: Final = 6
@@ -25,11 +25,15 @@ _SNAPSHOTS: Final = 5
 """Of each node, while a latency is measured."""
 _WARM_UP_SECONDS: Final = 0.7
 _FILLING_CLIENTS: Final = 256
+_FILLED_KEY: Final = "many-0"
+"""One of the keys that the job `fill` writes."""
+_RESTART_SECONDS: Final = 30.0
+_POLL_SECONDS: Final = 0.005
 
 
 def by_cluster(loads: Sequence[Load]) -> list[list[Load]]:
-    """Return the loads of one side in lists that can share a cluster: with the same setup, and a failover last."""
-    ordered = sorted(loads, key=lambda load: (load.setup, load.kind == FAILOVER))
+    """Return the loads of one side in lists that can share a cluster. A load that spoils the cluster comes last."""
+    ordered = sorted(loads, key=lambda load: (load.setup, load.kind in (FAILOVER, DELETE)))
     return [list(same) for _, same in groupby(ordered, key=lambda load: load.setup)]
 
 
@@ -70,7 +74,8 @@ def measure(side: Side, loads: Sequence[Load], seconds: float, step: Callable[[s
             step(f"{load.side}: {load.label}")
             job = job_of(load, seconds)
             if job not in answers:
-                answers[job] = (_failover if load.kind == FAILOVER else steady)(side, cluster, load, job)
+                run = {FAILOVER: _failover, RESTART: _restart}.get(load.kind, steady)
+                answers[job] = run(side, cluster, load, job)
             answer = answers[job]
             figure = answer[load.kind if load.is_time else "a_second"]
             samples[load] = Sample(figure, answer.get("microseconds"), answer.get("snapshots"))
@@ -118,6 +123,22 @@ def _failover(side: Side, cluster: Cluster, load: Load, job: Job) -> Answer:
     followers = tuple(client_address(place) for place in cluster.places.values() if place is not leader)
     job = replace(job, process=cluster.process(leader.id).pid, followers=followers)
     return _run_job(side, load, leader, job)
+
+
+def _restart(side: Side, cluster: Cluster, load: Load, job: Job) -> Answer:
+    """Stop a follower, and time it from its next start until it has found a key by a linearizable read."""
+    leader = cluster.leader(side.nodes.leader)
+    follower = next(place for place in cluster.places.values() if place.id != leader)
+    cluster.stop(follower.id)
+    began = time.monotonic()
+    cluster.start(follower.id)
+    while time.monotonic() < began + _RESTART_SECONDS:
+        with suppress(OSError):
+            if side.has_key(follower, _FILLED_KEY):
+                return {RESTART: 1000 * (time.monotonic() - began)}
+        cluster.check()
+        time.sleep(_POLL_SECONDS)
+    raise ClusterError(f"{load.side}: a restarted node has served no key within {_RESTART_SECONDS:.0f} s")
 
 
 def _run_job(side: Side, load: Load, place: Place, job: Job) -> Answer:

@@ -10,6 +10,10 @@ PERCENTILES: Final = ("p50", "p99", "p99.9")
 """Kinds of load: writes at a fixed rate, whose figure is that percentile of their latency. They share a measurement."""
 FAILOVER: Final = "failover"
 """A kind of load: the leader is killed. Its figure is the time until a write is acknowledged."""
+RESTART: Final = "restart"
+"""A kind of load: a follower is stopped. Its figure is the time from its next start until it serves a read."""
+DELETE: Final = "delete"
+"""A kind of load that uses up the cluster's keys."""
 BEFORE: Final = " before"
 """Ends the name of a side of ours that runs another checkout."""
 _KEYS: Final = 50_000
@@ -34,12 +38,13 @@ class Load:
     @property
     def is_time(self) -> bool:
         """True if its figure is in milliseconds, and less is better; otherwise it is in requests a second."""
-        return self.kind in (*PERCENTILES, FAILOVER)
+        return self.kind in (*PERCENTILES, FAILOVER, RESTART)
 
     @property
-    def setup(self) -> tuple[int, bool]:
+    def setup(self) -> tuple[int, bool, bool]:
         """What the loads of a side must have in common to share a cluster."""
-        return self.keys, self.default_snapshots
+        needs_untouched_cluster = self.kind in (RESTART, DELETE)  # no forced snapshots, and no killed node
+        return self.keys, self.default_snapshots, needs_untouched_cluster
 
     @property
     def forces_snapshots(self) -> bool:
@@ -51,6 +56,8 @@ class Load:
         """Its name, without the side."""
         if self.kind == FAILOVER:
             return "kill -9 to the next write"
+        if self.kind == RESTART:
+            return f"restart with {self.keys:,} keys"
         if self.rate:
             snapshots = ", default snapshots" if self.default_snapshots else ""
             return f"{self.kind} at {self.rate:,} writes a second{snapshots}"
@@ -100,9 +107,14 @@ ROWS: Final = (
     *_rows("raftexample", "etcd", "put", {1: None, 16: 1.0, 64: 1.0}, at_follower=True),
     *_rows("raftexample", "etcd", "stale_get", {16: 1.0}, at_follower=True),
     *_rows("raftexample", "etcd", "put", {16: 1.5}, value_bytes=64 * 1024),
+    *_rows("raftexample", "etcd", DELETE, {16: 1.0}, keys=_KEYS),
+    *_rows("raftexample", "etcd", "txn", {16: 1.0}),
+    *_rows("raftexample", "etcd", "page", {16: 1.0}),
+    *_rows("raftexample", "etcd", "watched_put", {16: 1.0}),
     *_latencies("raftexample", "etcd", 1000, {}),
     *_latencies("raftexample", "etcd", 1000, {}, default_snapshots=True),
     *_rows("raftexample", "etcd", FAILOVER, {1: 1.0}, keys=_KEYS),
+    *_rows("raftexample", "etcd", RESTART, {1: None}, keys=_KEYS),
     *_rows("host", "dragonboat", "propose", {1: 1.5, 16: 1.6, 256: 1.3, 1024: 1.0}),
     *_rows("host", "hashicorp", "propose", {1: 1.4, 16: 3.0, 256: 1.7, 1024: 1.2}),
     Row(Load("host", "propose_all", 1024), Load("dragonboat", "propose", 1024), 1.1),

@@ -12,7 +12,7 @@ from typing import Any, Final, cast
 from benchmarks import builds
 from benchmarks.versus.asking import ask
 from benchmarks.versus.cluster import ClusterError, Command, Nodes, Place
-from benchmarks.versus.etcd import Etcd
+from benchmarks.versus.etcd import Etcd, has_key
 from benchmarks.versus.ours import Build, Raftexample
 
 _TIMEOUT_SECONDS: Final = 90.0
@@ -57,6 +57,8 @@ class Side:
     """Returns a node's further flags in a cluster with keys, given the writes from one snapshot to the next."""
     figures: Callable[[Place], Mapping[str, int]] | None = None
     """Asks a node of ours for its `Host.figures`."""
+    has_key: Callable[[Place, str], bool] = lambda *_: False
+    """Asks a store's node by a linearizable read. May raise OSError in place of returning False."""
     client: str = ""
     """The Go module in `benchmarks/peers` that `load` runs, if any."""
 
@@ -153,6 +155,7 @@ def our_sides(build: Build) -> dict[str, Side]:
             snapshots=_counter("/-/metrics", "raftexample_snapshots_made_total"),
             make_snapshot=_make_snapshot,
             figures=store.figures,
+            has_key=lambda place, key: bool(ask(place.client, f"/{key}")),
             client="http_client",
         ),
         "host": replace(_library(_HOST, lambda: build.command("library_node.py")), figures=_metrics),
@@ -171,6 +174,7 @@ def peers() -> dict[str, Side]:
             _by_go_client("etcd"),
             snapshots=_counter("/metrics", "etcd_debugging_snap_save_total_duration_seconds_count"),
             flags_for_keys=lambda writes: (f"--snapshot-count={writes}",),
+            has_key=has_key,
         ),
         "dragonboat": _library("dragonboat 3.3.8, without sessions", _go_program("dragonboat")),
         "hashicorp": Side(Library("hashicorp/raft 1.7.2 on BoltDB", _go_program("hashicorp")), _within),

@@ -6,6 +6,7 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"os"
 
 	"load"
@@ -34,6 +35,43 @@ func (s grpcStore) get(key string, options ...clientv3.OpOption) ([]byte, error)
 		return nil, err
 	}
 	return answer.Kvs[0].Value, nil
+}
+
+func (s grpcStore) Delete(key string) error {
+	_, err := s.client.Delete(context.Background(), key)
+	return err
+}
+
+func (s grpcStore) Swap(key string, old, value []byte) error {
+	hasOld := clientv3.Compare(clientv3.Value(key), "=", string(old))
+	answer, err := s.client.Txn(context.Background()).If(hasOld).Then(clientv3.OpPut(key, string(value))).Commit()
+	if err == nil && !answer.Succeeded {
+		err = fmt.Errorf("%s does not have what was written last", key)
+	}
+	return err
+}
+
+func (s grpcStore) Page(prefix string, limit int) (values [][]byte, err error) {
+	answer, err := s.client.Get(context.Background(), prefix, clientv3.WithPrefix(), clientv3.WithLimit(int64(limit)))
+	if err != nil {
+		return nil, err
+	}
+	for _, found := range answer.Kvs {
+		values = append(values, found.Value)
+	}
+	return values, nil
+}
+
+func (s grpcStore) Watch(prefix string, report func(changes int)) error {
+	answers := s.client.Watch(context.Background(), prefix, clientv3.WithPrefix(), clientv3.WithCreatedNotify())
+	created := <-answers
+	go func() {
+		for answer := range answers {
+			load.Check(answer.Err())
+			report(len(answer.Events))
+		}
+	}()
+	return created.Err()
 }
 
 func connect(address string, _ int) stores.Store {

@@ -5,6 +5,7 @@ package main
 
 import (
 	"bytes"
+	"encoding/json"
 	"fmt"
 	"io"
 	"net/http"
@@ -27,6 +28,50 @@ func (s httpStore) Get(key string) ([]byte, error) { return s.do(http.MethodGet,
 
 func (s httpStore) StaleGet(key string) ([]byte, error) { return s.Get(key + "?consistency=stale") }
 
+func (s httpStore) Delete(key string) error {
+	_, err := s.do(http.MethodDelete, key, nil)
+	return err
+}
+
+func (s httpStore) Swap(key string, old, value []byte) error {
+	const transaction = `{"if": [{"key": %q, "value": %q}], "do": [{"put": %[1]q, "value": %[3]q}]}`
+	_, err := s.do(http.MethodPost, "-/txn", bytes.NewReader(fmt.Appendf(nil, transaction, key, old, value)))
+	return err
+}
+
+type pair struct{ Key, Value string }
+
+func (s httpStore) Page(prefix string, limit int) (values [][]byte, err error) {
+	data, err := s.do(http.MethodGet, fmt.Sprintf("-/keys?prefix=%s&limit=%d", prefix, limit), nil)
+	if err != nil {
+		return nil, err
+	}
+	var page struct{ Keys []pair }
+	err = json.Unmarshal(data, &page)
+	for _, found := range page.Keys {
+		values = append(values, []byte(found.Value))
+	}
+	return values, err
+}
+
+func (s httpStore) Watch(prefix string, report func(changes int)) error {
+	answer, err := s.client.Get(s.url + "-/watch?prefix=" + prefix)
+	if err != nil {
+		return err
+	}
+	if answer.StatusCode != http.StatusOK {
+		return fmt.Errorf("a watch was refused: %s", answer.Status)
+	}
+	go func() {
+		for lines := json.NewDecoder(answer.Body); ; {
+			var line struct{ Changes []pair }
+			load.Check(lines.Decode(&line))
+			report(len(line.Changes))
+		}
+	}()
+	return nil
+}
+
 func (s httpStore) do(method, key string, body io.Reader) ([]byte, error) {
 	request, err := http.NewRequest(method, s.url+key, body)
 	load.Check(err)
@@ -36,6 +81,9 @@ func (s httpStore) do(method, key string, body io.Reader) ([]byte, error) {
 	}
 	defer answer.Body.Close()
 	data, err := io.ReadAll(answer.Body)
+	if answer.StatusCode == http.StatusNotFound && method == http.MethodGet {
+		return nil, err
+	}
 	if err == nil && answer.StatusCode/100 != 2 {
 		err = fmt.Errorf("%s: %.200s", answer.Status, data)
 	}

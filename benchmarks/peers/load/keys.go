@@ -30,7 +30,8 @@ func Expect(s Store, key string, written []byte) error {
 // Milliseconds converts a time for a Result.
 func Milliseconds(duration time.Duration) float64 { return duration.Seconds() * 1000 }
 
-func keyOf(number int, job Job) string { return fmt.Sprintf("many-%d", number*stride%job.Keys) }
+// KeyOf returns one of the job's keys. Each has a number below job.Keys.
+func KeyOf(number int, job Job) string { return fmt.Sprintf("many-%d", number*stride%job.Keys) }
 
 func valueOf(number int, job Job) []byte { return fmt.Appendf(nil, "%0*d", job.ValueBytes, number) }
 
@@ -40,7 +41,7 @@ func Fill(s Store, job Job) Result {
 	for client := range job.Clients {
 		clients.Go(func() {
 			for number := client; number < job.Keys; number += job.Clients {
-				Check(s.Put(keyOf(number, job), valueOf(0, job)))
+				Check(s.Put(KeyOf(number, job), valueOf(0, job)))
 			}
 		})
 	}
@@ -62,7 +63,7 @@ func FixedRate(s Store, job Job) Result {
 			time.Sleep(time.Millisecond)
 		}
 		writes.Go(func() {
-			if err := s.Put(keyOf(number, job), valueOf(number, job)); err != nil {
+			if err := s.Put(KeyOf(number, job), valueOf(number, job)); err != nil {
 				failure.CompareAndSwap(nil, err.Error())
 			}
 			times[number] = time.Since(due)
@@ -73,7 +74,7 @@ func FixedRate(s Store, job Job) Result {
 		return Result{Error: text}
 	}
 	last := len(times) - 1
-	if err := Expect(s, keyOf(last, job), valueOf(last, job)); err != nil {
+	if err := Expect(s, KeyOf(last, job), valueOf(last, job)); err != nil {
 		return Result{Error: err.Error()}
 	}
 	timed := slices.Sorted(slices.Values(times[warm:]))

@@ -22,7 +22,7 @@ type Job struct {
 	WarmUp     float64 `json:"warm_up_seconds"`
 	Seconds    float64 `json:"seconds"`
 
-	// The keys of "fill" and "fixed_rate", and the writes a second of the latter, which has no Clients.
+	// The keys of "fill", "delete" and "fixed_rate", and the writes a second of the last, which has no Clients.
 	Keys int `json:"keys"`
 	Rate int `json:"rate"`
 

@@ -2,9 +2,7 @@
 package stores
 
 import (
-	"bytes"
 	"encoding/json"
-	"fmt"
 	"log"
 	"os"
 	"time"
@@ -15,10 +13,18 @@ import (
 // Patience is the longest time for a connection or a failover.
 const Patience = 30 * time.Second
 
-// Store is the client of one node. Its Get is linearizable, and StaleGet asks no other node.
+// Store is the client of one node. Its Get is linearizable, and returns nil for a missing key.
 type Store interface {
 	load.Store
+	// StaleGet asks no other node.
 	StaleGet(key string) ([]byte, error)
+	Delete(key string) error
+	// Swap is a transaction that writes value if the key has the value old. Otherwise it fails.
+	Swap(key string, old, value []byte) error
+	// Page returns the values of the first keys below a prefix, by a linearizable read.
+	Page(prefix string, limit int) ([][]byte, error)
+	// Watch returns once the watch is open. From then on, it reports the number of new changes below the prefix.
+	Watch(prefix string, report func(changes int)) error
 }
 
 // staleReads is a Store whose Get is its StaleGet.
@@ -29,28 +35,6 @@ func (s staleReads) Get(key string) ([]byte, error) { return s.StaleGet(key) }
 // Connect returns a Store that so many clients will share.
 type Connect func(address string, clients int) Store
 
-// measure gives each client a key of its own. The load counts if each reads back what it wrote last.
-func measure(s Store, job load.Job) load.Result {
-	keys, values, counts := make([]string, job.Clients), make([][]byte, job.Clients), make([]int, job.Clients)
-	put := func(client int) error {
-		counts[client]++
-		copy(values[client], fmt.Sprintf("%012d", counts[client]))
-		return s.Put(keys[client], values[client])
-	}
-	get := func(client int) error { return load.Expect(s, keys[client], values[client]) }
-	// A node acknowledges a write after it has applied it, so even a stale read there has the last value.
-	staleGet := func(client int) error { return load.Expect(staleReads{s}, keys[client], values[client]) }
-	for client := range job.Clients {
-		keys[client], values[client] = fmt.Sprintf("key-%d", client), bytes.Repeat([]byte("v"), job.ValueBytes)
-		load.Check(put(client))
-	}
-	result := load.Run(job, map[string]func(int) error{"put": put, "get": get, "stale_get": staleGet}[job.Kind])
-	for client := 0; client < job.Clients && result.Error == ""; client++ {
-		load.Check(get(client))
-	}
-	return result
-}
-
 func run(connect Connect, address string, job load.Job) load.Result {
 	switch job.Kind {
 	case "failover":
@@ -59,8 +43,14 @@ func run(connect Connect, address string, job load.Job) load.Result {
 		return load.Fill(connect(address, job.Clients), job)
 	case "fixed_rate":
 		return load.FixedRate(connect(address, job.Rate), job)
+	case "delete":
+		return deletions(connect(address, job.Clients), job)
+	case "page":
+		return pages(connect(address, job.Clients), job)
+	case "watched_put":
+		return watchedWrites(connect, address, job)
 	}
-	return measure(connect(address, job.Clients), job)
+	return newOwnKeys(connect(address, job.Clients), job).run(job, job.Kind)
 }
 
 // Main runs the job of the command line, HOST:PORT and a load.Job as JSON, and prints its load.Result.
