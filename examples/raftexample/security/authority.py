@@ -32,8 +32,8 @@ _OF_NODE: Final = re.compile(r"node-\d+")
 _CLOCKS_DIFFER: Final = timedelta(hours=1)
 
 
-def make(directory: Path, nodes: Sequence[int], hosts: Sequence[str] = LOCAL_HOSTS, days: int = 365) -> None:
-    """Create the CA, certificates and tokens. Raises FileExistsError, OSError.
+def make(directory: Path, nodes: Sequence[int], hosts: Sequence[str] = LOCAL_HOSTS, days: int = 365) -> datetime:
+    """Create the CA, certificates and tokens, and return when the certificates expire. Raises FileExistsError, OSError.
 
     A host name like `node-1` goes only into that node's certificate; otherwise any node could pose as any other.
     """
@@ -52,6 +52,7 @@ def make(directory: Path, nodes: Sequence[int], hosts: Sequence[str] = LOCAL_HOS
         lines.append(f"{_NAMES[role]}  {name}  {token}")
         write_secret(directory / f"{_NAMES[role]}.token", f"{token}\n".encode())
     write_secret(directory / "tokens", "\n".join([*lines, ""]).encode())
+    return authority.ends
 
 
 class _Authority:
@@ -59,7 +60,7 @@ class _Authority:
 
     def __init__(self, days: int) -> None:
         self._begins = datetime.now(UTC) - _CLOCKS_DIFFER
-        self._ends = self._begins + _CLOCKS_DIFFER + timedelta(days=days)
+        self.ends = self._begins + _CLOCKS_DIFFER + timedelta(days=days)
         self._key = ec.generate_private_key(ec.SECP256R1())
         self._name = _name("raftexample authority")
         own = self._builder(self._name, self._key)
@@ -82,7 +83,7 @@ class _Authority:
     def _builder(self, name: x509.Name, key: ec.EllipticCurvePrivateKey) -> x509.CertificateBuilder:
         public = key.public_key()
         builder = x509.CertificateBuilder(
-            self._name, name, public, x509.random_serial_number(), self._begins, self._ends
+            self._name, name, public, x509.random_serial_number(), self._begins, self.ends
         )
         signer = x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key())
         builder = builder.add_extension(x509.SubjectKeyIdentifier.from_public_key(public), critical=False)
