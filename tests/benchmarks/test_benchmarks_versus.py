@@ -22,7 +22,7 @@ from benchmarks.versus.nodes import key_loads
 from benchmarks.versus.ours import Build
 from benchmarks.versus.profile import package_shares, read_stacks, shares
 from benchmarks.versus.results import Result, Run, Sample
-from benchmarks.versus.rows import FAILOVER, PERCENTILES, ROWS, Load
+from benchmarks.versus.rows import DELETE, FAILOVER, PERCENTILES, RESTART, ROWS, Load
 from benchmarks.versus.sides import Side, client_address, our_sides
 from pyraft import COMPILED
 
@@ -82,6 +82,11 @@ def test_benchmark_workloads_with_equal_settings_share_a_cluster_and_the_failove
     assert by_cluster([kill, by_default, put, p99, get]) == [[put, get], [p99, kill], [by_default]]
 
 
+def test_restart_is_measured_before_deletions_use_up_the_keys_and_apart_from_a_failover():
+    delete, restart, kill = (Load("etcd", kind, 1, keys=9) for kind in (DELETE, RESTART, FAILOVER))
+    assert by_cluster([delete, restart, kill]) == [[kill], [restart, delete]]
+
+
 def test_fixed_rate_benchmark_counts_a_stall_in_the_latency_of_every_write_that_was_due_during_it():
     values = {}
     job = {"keys": 100, "value_bytes": 8, "rate": 1000, "warm_up_seconds": 0, "seconds": 0.05}
@@ -121,7 +126,7 @@ def test_chart_is_drawn_from_the_stored_results_alone(results):
     assert ElementTree.fromstring(picture).tag.endswith("svg")
     assert all(text in picture for text in ("abacus", "raftexample-1.0", "etcd-1.0", "dragonboat-1.0"))
     assert "hashicorp" not in picture
-    assert picture.count("<!-- 8.00 -->") == 10  # the nine percentiles with forced snapshots, and the kill
+    assert picture.count("<!-- 8.00 -->") == 11  # the nine percentiles with forced snapshots, the kill and the restart
     assert "only counts" in picture
 
 
@@ -165,7 +170,7 @@ def test_benchmark_against_a_baseline_checkout_alternates_both_and_checks_no_tar
     assert main(["--before", str(tmp_path)]) == 0
     assert checkouts == [ROOT, tmp_path]
     assert order[:4] == ["raftexample", "raftexample before", "host", "host before"]
-    assert order[10:18] == order[7::-1]  # without the two clusters with default snapshots
+    assert order[12:22] == order[9::-1]  # without the two clusters with default snapshots
     printed = capsys.readouterr().out
     assert re.search(r"host / host before: propose 16 \W+s\W+100\W+200\W+0\.50", printed)
     assert not re.search("kept|MISSED", printed)
@@ -349,6 +354,25 @@ def test_load_at_a_follower_is_measured_there_and_apart_from_the_same_load_at_th
     loads = [row_of(text).ours for text in ("put 16", "put 16 at a follower")]
     samples = measure(replace(store, load=client), loads, 0.05, lambda _: None)
     assert [samples[load].figure for load in loads] == [2, 1]
+
+
+@pytest.mark.long
+@needs_nodes
+def test_restart_is_timed_until_a_new_process_of_a_follower_serves_a_key():
+    store, answers = as_imported_here("raftexample"), []
+
+    def fill(place, _):
+        ask(place.client, "/-/txn", {"do": [{"put": "many-0", "value": "v"}]})
+        return {"requests": 1}
+
+    def has_key(place, key):
+        answers.append(None)
+        answers[-1] = store.has_key(place, key), store.nodes.leader(place) != place.id
+        return answers[-1][0]
+
+    load = Load("raftexample", RESTART, 1, keys=1)
+    assert measure(replace(store, load=fill, has_key=has_key), [load], 0.05, lambda _: None)[load].figure > 0
+    assert (answers[0], answers[-1]) == (None, (True, True))  # no answer while it starts
 
 
 @pytest.mark.slow
