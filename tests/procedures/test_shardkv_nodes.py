@@ -6,12 +6,16 @@ import importlib.util
 import io
 import logging
 import re
+import shlex
 import shutil
+import subprocess
+import sys
 from functools import partial
 
 import pytest
+from code_blocks import code_of
 from deployment import simulate
-from manual import commands, fill, succeed
+from manual import DOCS, commands, fill, succeed
 from test_shardkv_recovery import KEYS, SLOTS, Shards
 from waiting import until
 
@@ -19,9 +23,11 @@ from examples.shardkv import ctl, states
 from examples.shardkv.client import NoSpaceError, ShardClient
 from examples.shardkv.levels import LEVEL
 from examples.shardkv.node import Node
+from examples.shardkv.processes import Processes
 from examples.shardkv.routes import Routes
 from examples.shardkv.states import StateOptions
 from pyraft.host import GroupOptions
+from pyraft.processes import free_ports
 
 OTHER = "rocksdb" if importlib.util.find_spec("rocksdict") else "memory"
 OPTIONS = GroupOptions(snapshot_entries=20, catch_up_entries=2, slow_follower_bytes=0)
@@ -78,6 +84,24 @@ class Store(Shards):
 async def add(routes):
     client = ShardClient(routes)
     return {await client.add(key, 1) for key in KEYS}
+
+
+@pytest.mark.long
+@pytest.mark.posix
+def test_manuals_commands_create_the_first_group_on_the_servers_in_the_environment(tmp_path):
+    port = free_ports(6)[0]
+    nodes = Processes(tmp_path, 3, port, port + 3)
+    typed = code_of("examples/shardkv/manual.md", "Create the first group")
+    script = f"""
+        shardkv() {{ {shlex.quote(sys.executable)} -m examples.shardkv "$@"; }}
+        {typed.replace("a:8301,b:8301,c:8301", ",".join(nodes.servers.values()))}
+        shardkv ctl put colour green
+        shardkv ctl get colour
+    """
+    with nodes:
+        nodes.start_all()
+        printed = subprocess.check_output(["bash", "-ec", script], cwd=DOCS.parent, text=True, timeout=120)
+    assert printed.splitlines()[-1] == "green"
 
 
 @pytest.mark.long
