@@ -278,7 +278,7 @@ def test_data_directory_keeps_its_cluster_id_when_restarted_with_other_initial_m
             await nodes.stop(3)
             before = describe(tmp_path / "3").identity
             await nodes.start(3, "main", founders={3: nodes.addresses[3]})
-            assert any("that counts" in record.message for record in caplog.records)
+            assert any("the node stays in that one" in record.message for record in caplog.records)
             assert await nodes.group(3).propose(b"y") == b"2"
             await nodes.stop(3)
             assert describe(tmp_path / "3").identity.cluster_id == before.cluster_id

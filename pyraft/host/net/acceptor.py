@@ -95,7 +95,11 @@ class Acceptor:
             oldest = next(iter(self._strangers))
             del self._strangers[oldest]  # remove it now: cancelling takes a while, and more connections arrive
             oldest.cancel()
-            self._log.warn(0, "a connection was given up: its handshake is not complete, and others wait")
+            self._log.warn(
+                0,
+                "a connection was given up: too many are in their handshake (see Limits.handshakes), and it was the "
+                "oldest",
+            )
         task = asyncio.ensure_future(self._serve(connection, place))
         self._tasks[task] = connection
         self._strangers[task] = None

@@ -37,7 +37,9 @@ async def ask_for_snapshot(shared: Collaborators, peer: int, ask: Ask) -> Snapsh
         async with asyncio.timeout(shared.limits.handshake_seconds):
             await asks.acquire()
     except TimeoutError:
-        raise NoSnapshotError("it sends the state of another group, and is asked again later") from None
+        raise NoSnapshotError(
+            "that node is busy sending the state of another group, and is asked again later"
+        ) from None
     try:
         return await _ask(shared, peer, ask)
     finally:

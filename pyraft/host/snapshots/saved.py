@@ -62,7 +62,9 @@ def encode_saved(index: int, members: Members, host: bytes) -> bytes:
 def decode_saved(data: bytes) -> SavedState:
     """Read what `encode_saved` wrote. Raises ValueError."""
     if len(data) < _HEAD.size or not data.startswith(_MAGIC):
-        raise ValueError("expected what the host had the state machine save, got something else")
+        raise ValueError(
+            "expected the bytes that the host gave the state machine to save with its state, got something else"
+        )
     _, version, crc, index, length, text_length = _HEAD.unpack_from(data)
     if version != _VERSION:
         raise ValueError(f"the saved state has version {version}; this host reads {_VERSION}")

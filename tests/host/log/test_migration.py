@@ -110,7 +110,7 @@ def test_migrate_log_command_reports_the_copy_and_refuses_a_second_run(
     assert main(arguments) == 0
     assert "copied 3 groups with 32 entries; digest of both logs: " in capsys.readouterr().out
     assert main(arguments) == 1
-    assert "holds a log of the kind segments. Expected one of the kind sqlite" in capsys.readouterr().err
+    assert "holds a log of the kind segments. Expected a log of the kind sqlite" in capsys.readouterr().err
     assert main(["show", str(tmp_path)]) == 0
     assert "node 1, started 1 times" in capsys.readouterr().out
 

@@ -328,7 +328,7 @@ def node(tmp_path: Path) -> Path:
 
 DAMAGES: dict[str, tuple[str, Damage]] = {
     "a header": ("its header is corrupt", flip(1, 20)),
-    "the first header": ("others follow it, but its beginning", flip(0, 20)),
+    "the first header": ("later segments exist, but the beginning", flip(0, 20)),
     "the last header": ("its header is corrupt", flip(2, 20)),
     "the head of a segment": ("at byte 32, is corrupt, and others follow it", flip(1, 40)),
     "cut to nothing": ("its header is corrupt", cut(0)),

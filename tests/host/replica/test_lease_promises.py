@@ -90,7 +90,7 @@ def test_leader_loses_its_lease_when_a_follower_disables_promise_lease_and_regai
         assert await has_lease(hosts, 1), "a member that is down does not end it"
 
     play(scenario)
-    assert caplog.text.count("a lease needs promises of 0.875 s, and node 3 has announced 0 s") == 1
+    assert caplog.text.count("a lease needs promises not to vote for 0.875 s, and node 3 has announced 0 s") == 1
 
 
 def test_a_new_voter_without_promise_lease_ends_the_lease_and_a_learner_does_not() -> None:

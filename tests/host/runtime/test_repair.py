@@ -49,7 +49,7 @@ def test_open_group_waiting_to_refetch_a_lost_snapshot_is_aborted_by_close_group
         host = await hosts.start(3)
         opening = asyncio.ensure_future(hosts.open_group(3, "main"))
         await asyncio.sleep(20)
-        assert caplog.text.count("no state from node 1") == 1
+        assert caplog.text.count("could not be fetched from node 1") == 1
         with pytest.raises(GroupBusyError):
             await hosts.open_group(3, "main")
         await hosts.on(3, getattr(host, call)("main"))

@@ -21,7 +21,7 @@ SLOW_LINKS = Plan(bytes_per_second=dict.fromkeys(ALL, 200_000), rounds=1, reques
     ("plan", "terms", "said"),
     [
         pytest.param(SLOW_DISKS, 0, "the disk is slow: syncs", id="all disks"),
-        pytest.param(Plan(sync_seconds={1: 2.0}), 1, "is faster, and is to lead", id="the leader's disk"),
+        pytest.param(Plan(sync_seconds={1: 2.0}), 1, "which is faster", id="the leader's disk"),
         pytest.param(Plan(sync_seconds={2: 4.0}, rounds=1), 0, "", id="a follower's disk"),
         pytest.param(
             Plan(sync_seconds=dict.fromkeys(ALL, 2.5), is_slow_from_start=True, rounds=1), 0, "", id="an election"

@@ -154,7 +154,7 @@ async def test_a_background_task_cancelled_by_the_application_is_not_restarted_a
     await raft_cluster(service_with(kind, work), size=1)
     await asyncio.sleep(3)
     assert len(starts) == 1
-    assert ["consume" in message for message in logged(caplog, "stays ended")] == [True]
+    assert ["consume" in message for message in logged(caplog, "is not restarted")] == [True]
 
 
 async def test_an_asyncio_background_task_is_named_after_the_function_or_singleton_job_that_it_runs(raft_cluster):
@@ -259,7 +259,7 @@ async def test_one_warning_is_logged_only_if_a_task_still_runs_ten_seconds_after
     await asyncio.sleep(30)
     assert steps == ["started", "cleaned up"]
     assert ["consume" in line and "wait_for" in line for line in logged(caplog, "runs on")] == [True] * warnings
-    assert not logged(caplog, "stays ended")
+    assert not logged(caplog, "is not restarted")
 
 
 @pytest.mark.parametrize(("seconds", "warnings"), [(0, 0), (1.5, 0), (5, 1)])

@@ -86,7 +86,7 @@ class Tagged:
         (lambda: state(put=staticmethod(method(value=int))), "must be a plain method with @command"),
         (lambda: type(State)("Bad", (Shop,), {"add": lambda self: 1}), "Bad.add must be a plain method with @command"),
         (lambda: state(move=migration(2)(lambda self, x: None)), "takes no arguments"),
-        (lambda: state(capture=lambda self: bytes), "has capture, and so needs from_snapshot"),
+        (lambda: state(capture=lambda self: bytes), "defines `capture`, so it must also define `from_snapshot`"),
         (lambda: state(capture=lambda self: b"", from_snapshot=LOAD), "a function that returns bytes"),
         (lambda: state(capture=lambda self: str, from_snapshot=LOAD), "a function that returns bytes"),
         (lambda: state(capture=lambda self: bytes, from_snapshot=lambda cls, data: cls()), "needs @classmethod"),

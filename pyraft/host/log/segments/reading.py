@@ -128,7 +128,10 @@ class _Reader:
     def _discard(self, segment: Segment, data: bytes) -> None:
         """Ignore a last segment whose creation was interrupted."""
         if segment.number != numbers_in(self._directory)[-1]:
-            raise damaged(segment.path, "others follow it, but its beginning, or the end of the one before, is gone")
+            raise damaged(
+                segment.path,
+                "later segments exist, but the beginning of this segment, or the end of the previous one, is gone",
+            )
         self._check_rest(segment, data, frames.HEADER_BYTES, self.found.sequence + 1)
         self.found.segments.pop().close()
 

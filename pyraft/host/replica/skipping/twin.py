@@ -88,6 +88,8 @@ def _replay(state: ReplicaState, entries: list[Entry]) -> None:
         if entry.type is EntryType.EntryNormal:
             state.apply_requests([entry])
             if state.unfinished is not None:
-                raise RuntimeError(f"the request at index {entry.index} fails now") from state.unfinished.error
+                raise RuntimeError(
+                    f"the request at index {entry.index} was applied before, but fails when the log is replayed"
+                ) from state.unfinished.error
             if entry.index % EVERY == 0:
                 state.forget_old_replies()
