@@ -4,8 +4,9 @@ The application passes each MsgStorageAppend to its log writer, and each MsgStor
 and without losing any. When the work is done, it delivers the message's `responses`: over the network to other nodes,
 and through `RawNode.step_storage` to this node. Nothing else waits for the disk.
 
-    MsgStorageAppend   write `snapshot`, `entries`, and HardState(term, vote, commit) unless all three are 0; make it
-                       durable if there are responses, or its Ready has `must_sync`; deliver the responses
+    MsgStorageAppend   write `snapshot`, `entries`, and HardState(term, vote, commit) unless all three are 0, in one
+                       transaction; make it durable if there are responses, or its Ready has `must_sync`; deliver the
+                       responses
     MsgStorageApply    apply `entries`; deliver the response
 
 Source: etcd rawnode.go newStorageAppendMsg, newStorageAppendRespMsg, newStorageApplyMsg; thesis §10.2.1.
