@@ -127,6 +127,41 @@ def test_sqlite_log_keeps_its_commits_if_sqlite_repeats_a_failed_checkpoint_at_c
     assert reopened(place) == acknowledged
 
 
+def test_retries_of_a_failed_checkpoint_share_one_descriptor_and_each_drops_the_cache(home, monkeypatch):
+    class Full(sqlite3.Connection):
+        is_full = False
+
+        def execute(self, sql, *values):
+            if self.is_full and "wal_checkpoint" in sql:
+                raise sqlite3.OperationalError("database or disk is full")
+            return super().execute(sql, *values)
+
+        def close(self):
+            for call in advise.call_args_list if self in unclosed else ():
+                os.fstat(call.args[0])  # Closing it earlier would have released SQLite's lock.
+            unclosed.discard(self)
+            super().close()
+
+    monkeypatch.setattr(os, "posix_fadvise", advise := Mock(side_effect=[OSError(errno.EIO, "refused"), None, None]))
+    place, unclosed = SqlitePlace(home / "node"), set()
+    with patch.object(sqlite3, "connect", partial(sqlite3.connect, factory=Full)), closing(place.open()) as log:
+        unclosed.add(log.connection)
+        log.commit([group(1)])
+        acknowledged = append(log, 1)
+        Full.is_full = True
+        for _ in range(3):
+            with pytest.raises(OSError, match="full"):
+                log.merge()
+            log.resume()
+        Full.is_full = False
+        log.merge()
+    first, *later = [call.args[0] for call in advise.call_args_list]
+    assert later == [first, first]
+    with pytest.raises(OSError, match="Bad file descriptor"):
+        os.fstat(first)
+    assert reopened(place) == acknowledged
+
+
 def test_storage_survives_a_failed_checkpoint_of_its_very_first_start(home, cache):
     class Failing(sqlite3.Connection):
         def close(self):
