@@ -73,7 +73,7 @@ class Server:
     # fmt: on
 
     def save(self, ready: Ready) -> None:
-        """Persist: the snapshot, then the entries, then the hard state. A real application writes to a disk, too."""
+        """Persist the snapshot, the entries and the hard state. On a disk, that must be one transaction."""
         if ready.snapshot is not None:
             self.log.apply_snapshot(ready.snapshot)
         self.log.append(ready.entries)

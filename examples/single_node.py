@@ -29,7 +29,7 @@ class Loop:
         while self.node.has_ready():
             ready = self.node.ready()
 
-            # 1. Persist: the snapshot, then the entries, then the hard state; synced if must_sync.
+            # 1. Persist: the snapshot, the entries and the hard state. On a disk, in one transaction; obey must_sync.
             if ready.snapshot is not None:
                 self.log.apply_snapshot(ready.snapshot)
             self.log.append(ready.entries)
