@@ -139,6 +139,25 @@ class AioTutorial(Tutorial):
     replica = module.Replica
 
 
+class Joint(Tutorial):
+    """Each change of members enters a joint configuration, in which the group stays until the next change."""
+
+    async def add_member(self, replica, id, address):
+        await self.change(replica, raftpb.ConfChangeType.ConfChangeAddNode, id)
+
+    async def remove_member(self, replica, id):
+        await self.change(replica, raftpb.ConfChangeType.ConfChangeRemoveNode, id)
+
+    async def change(self, replica, kind, id):
+        if replica.node.status().config.voters_outgoing:
+            async with TUTORIAL.request(replica) as tag:
+                replica.node.propose_conf_change(raftpb.ConfChangeV2(context=tag.encode()))
+        explicit = raftpb.ConfChangeTransition.ConfChangeTransitionJointExplicit
+        async with TUTORIAL.request(replica) as tag:
+            changes = [raftpb.ConfChangeSingle(kind, id)]
+            replica.node.propose_conf_change(raftpb.ConfChangeV2(changes, explicit, tag.encode()))
+
+
 class DrivenReplica(TUTORIAL.Replica, Duties):
     """A ReadyLoop with asynchronous writes, which a thread saves in order."""
 

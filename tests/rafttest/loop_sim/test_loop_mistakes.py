@@ -11,7 +11,7 @@ from loop_programs import TUTORIAL, LogFile, OwnIo, Streams, Tutorial
 from mistake_tables import altered, assert_found, finds, instead_of, nothing
 
 from pyraft import RawNode, Ready
-from pyraft.io import SqliteStorage
+from pyraft.io import SqliteStorage, Transport
 from raftpb import ConfChange, ConfChangeType, ConfState, HardState, MessageType, Snapshot, SnapshotMetadata
 from rafttest.linearizability import KeyValue
 from rafttest.loop_sim import run
@@ -72,6 +72,16 @@ def does_not_sync(when):
     return instead_of(SqliteStorage, "save")(lambda _, save, ready: save(altered(ready, when, must_sync=False)))
 
 
+def grants_vote(ready):
+    return any(m.type is MessageType.MsgVoteResp and not m.reject for m in ready.messages)
+
+
+@instead_of(Transport, "save_and_send")
+def asks_for_votes_first(transport, save_and_send, ready):
+    transport.send([m for m in ready.messages if m.type is MessageType.MsgVote])
+    return save_and_send(ready)
+
+
 @instead_of(LogFile, "save")
 def saves_no_vote(_, save, ready):
     save(altered(ready, hard_state=altered(ready.hard_state, vote=0)))
@@ -126,11 +136,12 @@ acknowledges_too_much = answers_heartbeats_with(type=MessageType.MsgAppResp, ind
 MISTAKES = [
     finds("one-leader: .* both lead in term", starts_from_a_snapshot_of_itself),
     finds("equal-logs: .* a different one there", founds_alone),
-    finds("equal-members: .* the learners", adds_its_own_learner),
+    finds("equal-members: .* the learners .* A snapshot must have the members", adds_its_own_learner),
     finds("equal-states: .* define Program.applied", stores_its_id),
     finds("equal-states: .* complete copy of it.\n", stores_its_id, program=ReportsApplied),
     finds("equal-states: .*stray.*restarted from", patch.object(Tutorial, "replica", WrongAfterRestart), seconds=2),
-    finds("saved-first: .* grants its vote", does_not_sync(lambda ready: not ready.entries)),
+    finds("saved-first: .* grants its vote", does_not_sync(grants_vote)),
+    finds("saved-first: .* asks for a vote in term", asks_for_votes_first),
     finds("saved-first: .* acknowledges entry", does_not_sync(lambda ready: not ready.hard_state)),
     finds("saved-first: .* has called advance", does_not_sync(lambda ready: ready.entries), size=1),
     finds("(saved-first|votes): .* acknowledged entry .* has restarted", node_1_loads_one_write, program=OwnIo),
@@ -149,6 +160,7 @@ MISTAKES = [
     finds(
         "no-exception: .*SystemExit.*at the start", patch.object(Tutorial, "start", lambda *_: sys.exit("at the start"))
     ),
+    finds(r"no-exception: .*: who is there\?\n", calls_soon(sys.exit, "who is there?")),
     finds("no-exception: .*SystemExit.*in a callback", calls_soon(sys.exit, "in a callback")),
     finds("no-exception: .*EOFError", calls_soon(logging.getLogger("pyraft.io").error, "failed", exc_info=EOFError())),
 ]

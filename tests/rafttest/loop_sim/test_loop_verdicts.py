@@ -9,7 +9,7 @@ from contextlib import suppress
 from types import SimpleNamespace
 
 import pytest
-from loop_programs import TUTORIAL, AioTutorial, AsyncWrites, OwnIo, Tutorial, TutorialMain, with_replica
+from loop_programs import TUTORIAL, AioTutorial, AsyncWrites, Joint, OwnIo, Tutorial, TutorialMain, with_replica
 
 from pyraft import Config, Peer, RawNode
 from pyraft.host import Secret
@@ -27,6 +27,7 @@ GAPS = {
     AsyncWrites: [],
     TutorialMain: ["Program.state"],
     OwnIo: [],
+    Joint: [],
 }
 
 
