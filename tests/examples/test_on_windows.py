@@ -5,6 +5,7 @@ import runpy
 import shlex
 import sys
 from argparse import Namespace
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -53,7 +54,7 @@ def test_command_line_shows_the_exe_name_or_python_dash_m_according_to_how_the_p
 
 
 def test_certs_command_quotes_paths_with_spaces_in_the_command_it_suggests(windows, monkeypatch, capsys):
-    monkeypatch.setattr(authority, "make", lambda *_: None)
+    monkeypatch.setattr(authority, "make", lambda *_: datetime.now(UTC))
     assert certs(Namespace(directory=Path("my certs"), nodes=1, hosts="", days=1)) == 0
     assert '--ca-file "my certs/ca.pem" --token-file "my certs/operator.token" status' in capsys.readouterr().out
 
