@@ -17,7 +17,7 @@ _PANELS: Final = {
     ("raftexample", "etcd"): ("raftexample, the key-value store, beside etcd", "#1b6ca8"),
     ("host", "dragonboat"): ("pyraft.host, the library, beside dragonboat", "#2a9d5c"),
     ("own_loop", "dragonboat"): ("examples/own_loop, on RawNode, beside dragonboat", "#b5651d"),
-    ("own_loop counting", "dragonboat"): ("the same with a store that only counts, as dragonboat's does", "#d9a066"),
+    ("own_loop counting", "dragonboat"): ("the same with a store that only counts, like dragonboat's", "#d9a066"),
 }
 _KINDS: Final = {
     "put": "writes",
