@@ -40,6 +40,7 @@ def test_joining_node_refuses_stale_reads_until_it_is_added(tmp_path):
 def test_initial_member_answers_stale_reads_before_the_first_election(tmp_path):
     async def scenario():
         async with node_of(tmp_path, "--cluster", ",".join(f"127.0.0.1:{port}" for port in free_ports(3))) as ask:
+            await until(lambda: ask.node.group.members.ids)  # It applies the initial members after its first sync.
             assert await statuses(ask) == [404, 404, 404, 200]
 
     run(scenario())
