@@ -92,8 +92,6 @@ class NodeFinder:
         self._open_ones: dict[Connection, None] = {}
         self._is_stuck = False
         """True if no request was served since the last call of `search`."""
-        self._search_seconds = 0.0
-        """The per-node timeout as searches have doubled it. Waiting callers do not pay for their silent addresses."""
         self._search: asyncio.Task[None] | None = None
         self._found: Attempt | None = None
         """The last attempt of `_search`, until the client takes it."""
@@ -119,7 +117,6 @@ class NodeFinder:
     def note_served(self) -> None:
         """Forget the failed attempts, and let a search end, because the node has served a request."""
         self._is_stuck = False
-        self._search_seconds = 0.0
         if self._tried:
             self._tried.clear()
             self._failures.clear()
@@ -189,10 +186,7 @@ class NodeFinder:
     async def attempt(self, address: str) -> Attempt:
         """Greet the node at `address`, for a client that has no connection."""
         self._note_attempt(address)
-        outcome = await self._greet(address, self.silent_seconds)
-        if isinstance(outcome, TimeoutError):
-            self.back_off()
-        return Attempt(address, outcome)
+        return Attempt(address, await self._greet(address))
 
     def introduce(self, address: str, greeted: Greeted) -> None:
         """Send the frames that precede all requests. Nodes up to 0.13 ignore them, so no answer is awaited."""
@@ -208,10 +202,10 @@ class NodeFinder:
         self._tried.add(address)
         self._nodes = {id: known for id, known in self._nodes.items() if known != address}
 
-    async def _greet(self, address: str, seconds: float) -> Greeted | Exception:
+    async def _greet(self, address: str) -> Greeted | Exception:
         """Connect to `address` and exchange the first frames. Return the open connection, or why there is none."""
         connection = Connection(self._limits, LONGEST_ANSWERS, self._open_ones)
-        timeout = min(self._limits.handshake_seconds, seconds)
+        timeout = min(self._limits.handshake_seconds, self.silent_seconds)
         greeted = None
         try:
             async with asyncio.timeout(timeout):
@@ -223,8 +217,10 @@ class NodeFinder:
             greeted = Greeted(connection, decode_welcome(body))
             return greeted
         except (OSError, FrameError, UnicodeError) as error:  # UnicodeError comes from a malformed host name
-            if isinstance(error, TimeoutError) and timeout == self._limits.handshake_seconds:
-                return TimeoutError(f"no answer in time ({timeout:g} s, Limits.handshake_seconds)")
+            if isinstance(error, TimeoutError):
+                self.back_off()
+                if timeout == self._limits.handshake_seconds:
+                    return TimeoutError(f"no answer in time ({timeout:g} s, Limits.handshake_seconds)")
             if isinstance(error, ConnectionResetError):
                 guess = "not trust the certificate of this client" if self._context else _EXPECTS_TLS
                 guess += ", or it may be near its limit on open files, or be down behind a proxy"
@@ -267,10 +263,8 @@ class NodeFinder:
             if stuck.has_ended or not self._is_stuck:
                 return
             address = self._addresses[0]
-            seconds = max(self._search_seconds, self.attempt_seconds)
-            outcome = await self._greet(address, _SILENT_SHARE * seconds)
-            if isinstance(outcome, TimeoutError):
-                self._search_seconds = min(2 * seconds, _LAST_ATTEMPT_SECONDS)
+            self._tried.add(address)  # Further refusals then do not reset the timeout.
+            outcome = await self._greet(address)
             if stuck.has_ended or (self._is_stuck and isinstance(outcome, Greeted)):
                 # Keep this very connection, because a balancer may lead a second one back to the stuck node.
                 self._found = Attempt(address, outcome)
@@ -291,8 +285,6 @@ class NodeFinder:
         found, self._found = self._found, None
         if found is not None:
             self._note_attempt(found.address)
-            if isinstance(found.outcome, TimeoutError):
-                self.back_off()
         return found
 
     def stop_search(self) -> None:
