@@ -6,6 +6,7 @@ client tells it what the node has answered.
 A client normally greets a node only after its connection has ended. The exception is a search, which replaces a stuck
 node for which no caller waits. That connection stays open until an address has answered, because the other addresses
 may be silent, and the node may recover first. If it ends meanwhile, the greeting under way is the next attempt.
+A search tries each address once, and is repeated only while a caller waits.
 """
 
 from __future__ import annotations
@@ -42,6 +43,8 @@ _SILENT_SHARE: Final = 0.2
 
 Those need neither disk nor quorum, and by that time the other nodes will have elected a new leader.
 """
+_REPEAT_SECONDS: Final = 0.3
+"""The least time from the start of a search to its repetition, since addresses may refuse at once."""
 _EXPECTS_TLS: Final = "expect TLS, so that this client needs a credential or a certificate"
 
 
@@ -91,7 +94,8 @@ class NodeFinder:
         """The addresses tried without success since the last back-off or served request."""
         self._open_ones: dict[Connection, None] = {}
         self._is_stuck = False
-        """True if no request was served since the last call of `search`."""
+        """True if the current connection has served no request since the last call of `search`."""
+        self._searched_at = 0.0
         self._search: asyncio.Task[None] | None = None
         self._found: Attempt | None = None
         """The last attempt of `_search`, until the client takes it."""
@@ -195,6 +199,7 @@ class NodeFinder:
         frames = encode_frame(ClientKind.CLUSTER, b"" if address in self._addresses else self._cluster_id)
         self._cluster_id = b""
         self._target = ""  # A redirect that has waited for a search is out of date now.
+        self._is_stuck = False
         greeted.connection.write(frames + encode_frame(ClientKind.FORWARD) if self._forward else frames)
 
     def _note_attempt(self, address: str) -> None:
@@ -257,6 +262,12 @@ class NodeFinder:
         if not stuck.has_ended and (self._search is None or self._search.done()):
             self._search = asyncio.create_task(self._greet_in_turn(stuck, reason))
             self._search.add_done_callback(report_crash)
+            self._searched_at = asyncio.get_running_loop().time()
+
+    def repeat_search(self, connection: Connection, now: float) -> None:
+        """Search again if no address has answered and `connection` is still stuck. Call this while a caller waits."""
+        if self._is_stuck and now - self._searched_at >= _REPEAT_SECONDS:
+            self.search(connection, "it has served no request since its last refusal")
 
     async def _greet_in_turn(self, stuck: Connection, reason: str) -> None:
         for _ in range(len(self._addresses)):
