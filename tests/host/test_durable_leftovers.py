@@ -55,6 +55,20 @@ def test_undeletable_replaced_state_stops_neither_a_sync_nor_the_next_start(tmp_
     assert not old.exists()
 
 
+@pytest.mark.parametrize("kind", KINDS.values(), ids=KINDS)
+def test_start_fails_beside_an_undeletable_file_that_would_fail_every_install(tmp_path, kind, undeletable):
+    kind(tmp_path).close()
+    state = min(tmp_path.glob("state-0*"))
+    arriving = state.with_stem("arriving")
+    (arriving.mkdir if state.is_dir() else arriving.touch)()
+    undeletable.add(arriving.name)
+    with pytest.raises(PermissionError):
+        kind(tmp_path)
+    undeletable.clear()
+    kind(tmp_path).close()
+    assert not arriving.exists()
+
+
 def test_failed_capture_closes_its_connection(tmp_path):
     refused = []
 

@@ -131,3 +131,12 @@ def test_undeletable_mark_does_not_stop_the_next(files, store):
     files.guard("failed-1")
     store.marks.add(GROUP, 9, 5)
     assert store.marks.of(GROUP) == [1, 9]
+
+
+def test_undeletable_snapshot_that_was_made_for_sending_only_gets_a_warning(files, store, caplog):
+    named = make(store, 1)
+    with store.open(GROUP, make(store, 2)) as made:
+        files.guard("2-")
+    store.clear(made, named)
+    assert files.kinds() == ["1", "tmp"]
+    assert "is no longer needed, but cannot be removed" in caplog.text
