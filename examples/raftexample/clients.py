@@ -7,7 +7,6 @@ graceful shutdown.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 import socket
 import ssl
@@ -27,7 +26,6 @@ logger = logging.getLogger(__name__)
 _MAX_CLIENTS: Final = 2048
 _NEXT_REQUEST_SECONDS: Final = 0.2
 """How long `drain` allows a client that has just received a response to send its next request."""
-_POLL_SECONDS: Final = 0.01
 _READ_SECONDS: Final = 10.0
 """Timeout for a client to read at least part of a pending response."""
 
@@ -65,13 +63,6 @@ class ClientListener(HttpPort):
         self.leave()
         await asyncio.sleep(_NEXT_REQUEST_SECONDS)
         await self.wait_idle(seconds)
-
-    async def wait_sent(self, seconds: float) -> None:
-        """Return once no response waits in a buffer of this process, or after `seconds`."""
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(seconds):
-                while self._unread():
-                    await asyncio.sleep(_POLL_SECONDS)
 
 
 def with_any_url(make: Callable[..., web.BaseRequest]) -> Callable[..., web.BaseRequest]:
