@@ -93,9 +93,13 @@ class NodeFinder:
         self._tried: set[str] = set()
         """The addresses tried without success since the last back-off or served request."""
         self._open_ones: dict[Connection, None] = {}
+        self._current = "", 0
+        """The address and the id of the latest node that the client has used."""
         self._is_stuck = False
         """True if the current connection has served no request since the last call of `search`."""
         self._searched_at = 0.0
+        self._search_seconds = 0.0
+        """The per-node timeout as searches have doubled it. Waiting callers do not pay for their silent addresses."""
         self._search: asyncio.Task[None] | None = None
         self._found: Attempt | None = None
         """The last attempt of `_search`, until the client takes it."""
@@ -121,6 +125,7 @@ class NodeFinder:
     def note_served(self) -> None:
         """Forget the failed attempts, and let a search end, because the node has served a request."""
         self._is_stuck = False
+        self._search_seconds = 0.0
         if self._tried:
             self._tried.clear()
             self._failures.clear()
@@ -190,11 +195,15 @@ class NodeFinder:
     async def attempt(self, address: str) -> Attempt:
         """Greet the node at `address`, for a client that has no connection."""
         self._note_attempt(address)
-        return Attempt(address, await self._greet(address))
+        outcome = await self._greet(address, self.silent_seconds)
+        if isinstance(outcome, TimeoutError):
+            self.back_off()
+        return Attempt(address, outcome)
 
     def introduce(self, address: str, greeted: Greeted) -> None:
         """Send the frames that precede all requests. Nodes up to 0.13 ignore them, so no answer is awaited."""
         self._nodes[greeted.welcome.node] = address
+        self._current = address, greeted.welcome.node
         # An address that the user has listed may come to lead to a new cluster, as after a restore.
         frames = encode_frame(ClientKind.CLUSTER, b"" if address in self._addresses else self._cluster_id)
         self._cluster_id = b""
@@ -207,10 +216,10 @@ class NodeFinder:
         self._tried.add(address)
         self._nodes = {id: known for id, known in self._nodes.items() if known != address}
 
-    async def _greet(self, address: str) -> Greeted | Exception:
+    async def _greet(self, address: str, seconds: float) -> Greeted | Exception:
         """Connect to `address` and exchange the first frames. Return the open connection, or why there is none."""
         connection = Connection(self._limits, LONGEST_ANSWERS, self._open_ones)
-        timeout = min(self._limits.handshake_seconds, self.silent_seconds)
+        timeout = min(self._limits.handshake_seconds, seconds)
         greeted = None
         try:
             async with asyncio.timeout(timeout):
@@ -222,10 +231,8 @@ class NodeFinder:
             greeted = Greeted(connection, decode_welcome(body))
             return greeted
         except (OSError, FrameError, UnicodeError) as error:  # UnicodeError comes from a malformed host name
-            if isinstance(error, TimeoutError):
-                self.back_off()
-                if timeout == self._limits.handshake_seconds:
-                    return TimeoutError(f"no answer in time ({timeout:g} s, Limits.handshake_seconds)")
+            if isinstance(error, TimeoutError) and timeout == self._limits.handshake_seconds:
+                return TimeoutError(f"no answer in time ({timeout:g} s, Limits.handshake_seconds)")
             if isinstance(error, ConnectionResetError):
                 guess = "not trust the certificate of this client" if self._context else _EXPECTS_TLS
                 guess += ", or it may be near its limit on open files, or be down behind a proxy"
@@ -270,13 +277,21 @@ class NodeFinder:
             self.search(connection, "it has served no request since its last refusal")
 
     async def _greet_in_turn(self, stuck: Connection, reason: str) -> None:
+        has_timed_out = False
         for _ in range(len(self._addresses)):
             if stuck.has_ended or not self._is_stuck:
                 return
             address = self._addresses[0]
-            self._tried.add(address)  # Further refusals then do not reset the timeout.
-            outcome = await self._greet(address)
-            if stuck.has_ended or (self._is_stuck and isinstance(outcome, Greeted)):
+            seconds = max(self._search_seconds, self.attempt_seconds)
+            outcome = await self._greet(address, _SILENT_SHARE * seconds)
+            if isinstance(outcome, TimeoutError):
+                self._search_seconds = min(2 * seconds, _LAST_ATTEMPT_SECONDS)
+                has_timed_out = True
+            wants_other_node = has_timed_out and not stuck.has_ended
+            if wants_other_node and isinstance(outcome, Greeted) and (address, outcome.welcome.node) == self._current:
+                # An earlier address may just be slow. Moving here would prevent the repetition that gives it more time.
+                outcome.connection.end(ConnectionResetError("hung up"))
+            elif stuck.has_ended or (self._is_stuck and isinstance(outcome, Greeted)):
                 # Keep this very connection, because a balancer may lead a second one back to the stuck node.
                 self._found = Attempt(address, outcome)
                 stuck.end(ConnectionResetError(reason))
@@ -296,6 +311,8 @@ class NodeFinder:
         found, self._found = self._found, None
         if found is not None:
             self._note_attempt(found.address)
+            if isinstance(found.outcome, TimeoutError):
+                self.back_off()
         return found
 
     def stop_search(self) -> None:
