@@ -20,6 +20,7 @@ from pyraft.host.base.sessions import Refusal, Sessions
 from pyraft.host.base.workers import Workers
 from pyraft.host.errors import LogError
 from pyraft.host.log.interface import Write
+from pyraft.host.log.tail import Memory, TailStorage
 from pyraft.host.membership import Members
 from pyraft.host.options import GroupOptions
 from pyraft.host.replica.machine.access import Mode
@@ -30,7 +31,7 @@ from pyraft.host.replica.snapshots.making import Snapshots
 from pyraft.host.snapshots.manifest import BLOCK_BYTES, Reference
 from pyraft.host.snapshots.saved import SavedState, decode_saved, encode_host, encode_saved
 from pyraft.host.snapshots.store import SnapshotStore, SnapshotWriter
-from raftpb import ConfState, Entry, Message, MessageType, Snapshot, SnapshotMetadata
+from raftpb import ConfState, Entry, HardState, Message, MessageType, Snapshot, SnapshotMetadata
 
 GROUP = 7
 CONF_STATE = ConfState((1, 2), (3,))
@@ -268,6 +269,22 @@ def test_log_on_disk_is_compacted_only_once_a_snapshot_can_be_sent_in_place_of_t
         Made(disk.core, disk, GroupOptions(catch_up_entries=0)).begin()
         await asyncio.sleep(1)
         assert disk.seen == [(10, 10)]
+
+    run(scenario())
+
+
+def test_local_snapshot_is_dropped_when_the_leaders_has_replaced_the_log_on_disk_but_not_yet_in_memory():
+    async def scenario():
+        disk = FakeDisk()
+        stored_copy(disk, 20)
+        terms = [(1, disk.stored.term(1))]
+        restarted = TailStorage(HardState(), Snapshot(), (0, 0), 20, terms, disk.stored.entries, Memory())
+        made = Made(restarted, disk, GroupOptions())
+        made.begin()
+        begin_install(made.snapshots)
+        disk.stored.apply_snapshot(Snapshot(b"the leader's", SnapshotMetadata(CONF_STATE, 30, 2)))
+        await asyncio.sleep(1)
+        assert (made.snapshots.end(), disk.writes) == (0, [])
 
     run(scenario())
 

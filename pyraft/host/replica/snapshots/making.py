@@ -420,6 +420,8 @@ class Snapshots:
 
     async def _compact_to(self, index: int) -> int:
         """Return the index up to which the log can be compacted after a snapshot at `index`; 0 for no compaction."""
+        if self._is_overtaken(index):  # The log's thread may already have deleted the entries on disk.
+            return 0
         for compact_to in self._policy.search_compaction(self._storage, index, self._needed_from()):
             if compact_to:
                 return compact_to
