@@ -7,11 +7,13 @@ import os
 import signal
 import threading
 import time
+from contextlib import suppress
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from waiting import blocking_until
 
 from rafttest.__main__ import main
 from rafttest.host_sim.seeded_run import SeededRun, simulate
@@ -22,6 +24,8 @@ dask: Any = pytest.importorskip("dask")
 pytestmark = pytest.mark.filterwarnings("default")  # the cluster's own
 
 SEEDS = 12
+THREADS = 2
+"""By default, `dask worker` starts a thread for each core."""
 
 
 def local_cluster(workers: int, processes: bool) -> Any:
@@ -31,7 +35,7 @@ def local_cluster(workers: int, processes: bool) -> Any:
     """
     return distributed.LocalCluster(
         n_workers=workers,
-        threads_per_worker=1,
+        threads_per_worker=THREADS,
         processes=processes,
         protocol="tcp://",
         host="127.0.0.1",
@@ -62,7 +66,8 @@ def test_the_seeds_of_a_worker_that_is_killed_are_run_again(
     assert capsys.readouterr().out.splitlines()[-1].startswith(f"{SEEDS} seeds, ")
     results = {one["seed"]: one for one in map(json.loads, file.read_text().splitlines())}
     assert results.keys() == set(range(1, SEEDS + 1))
-    assert results[5]["trace_hash"] == simulate(SeededRun(5, until=10)).trace_hash
+    for seed in (5, 8, 9):  # Seed 8 lowers constants, which the other thread of its worker would see.
+        assert results[seed]["trace_hash"] == simulate(SeededRun(seed, until=10)).trace_hash
 
 
 ONLY_HERE = """
@@ -95,6 +100,35 @@ def test_unreachable_scheduler_exits_2_with_an_error(capsys: pytest.CaptureFixtu
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("is_between_seeds", [False, True], ids=["during a seed", "between two seeds"])
+def test_lost_scheduler_exits_2_with_an_error(is_between_seeds, monkeypatch, capsys):
+    """Between two seeds, the command may be busy for minutes, while it shrinks a failure."""
+    clients = []
+
+    class Client(distributed.Client):
+        def submit(self, *arguments, **options):
+            clients.append(self)
+            return super().submit(*arguments, **options)
+
+    def spread(address, simulate, runs, *more):
+        def first_runs():
+            yield next(runs)
+            cluster.close()
+            blocking_until(lambda: clients[0].status == "closed")
+            if is_between_seeds:
+                yield next(runs)
+
+        return spread_on_cluster(address, simulate, first_runs(), *more)
+
+    monkeypatch.setattr(distributed, "Client", Client)
+    monkeypatch.setattr("rafttest.seeds.campaign.spread_on_cluster", spread)
+    reconnects_briefly = dask.config.set({"distributed.comm.timeouts.connect": "2s"})
+    with reconnects_briefly, local_cluster(workers=0, processes=False) as cluster:
+        assert main(["sim", "--runs", "2", "--dask", cluster.scheduler_address]) == 2
+    assert "error: " in capsys.readouterr().err
+
+
+@pytest.mark.slow
 def test_seed_that_kills_its_workers_twice_is_abandoned_while_the_other_seeds_complete(tmp_path: Path) -> None:
     def run(seed: int) -> int:
         """Seed 2 always ends as Dask ends a task that was on too many dying workers; seed 3 does so once."""
@@ -116,8 +150,8 @@ def test_seed_that_kills_its_workers_twice_is_abandoned_while_the_other_seeds_co
 def test_running_seeds_are_not_awaited_after_the_time_limit(tmp_path: Path) -> None:
     def run(seed: int) -> int:
         """The seed that begins first ends at once; the others only when they are let go."""
-        if not (tmp_path / "begun").exists():
-            (tmp_path / "begun").touch()
+        with suppress(FileExistsError):
+            (tmp_path / "begun").touch(exist_ok=False)
             return seed
         while not (tmp_path / "let go").exists():
             time.sleep(0.01)
@@ -132,4 +166,4 @@ def test_running_seeds_are_not_awaited_after_the_time_limit(tmp_path: Path) -> N
         finally:
             (tmp_path / "let go").touch()
     assert len(found) == 1
-    assert next(wanted) == 5, "four were given out at first, and none after the end"
+    assert next(wanted) == 4 * THREADS + 1, "four for each thread were given out at first, and none after the end"
