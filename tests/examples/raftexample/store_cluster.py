@@ -23,6 +23,7 @@ class StoreCluster:
 
     def __init__(self, directory: Path, size: int, *options: str) -> None:
         self.nodes: dict[int, Node] = {}
+        self._stopped: dict[int, Node] = {}
         self._directory = directory
         self._options = options
         ports = free_ports(size)
@@ -63,7 +64,18 @@ class StoreCluster:
 
     def stop(self, id: int) -> None:
         """End a node in good order."""
-        self.run(self.nodes.pop(id).stop())
+        node = self._stopped[id] = self.nodes.pop(id)
+        self.run(node.stop())
+
+    def restart(self, id: int) -> None:
+        """Start a stopped node again, with its data and its ports."""
+
+        async def start() -> None:
+            node = Node(self._stopped.pop(id).options)
+            await node.start()
+            self.nodes[id] = node
+
+        self.run(start())
 
     def join(self, id: int) -> str:
         """Start a node that is no member yet; return where it listens for nodes."""
