@@ -4,6 +4,7 @@ from itertools import count, islice
 
 import pytest
 
+from pyraft.host.log.tail import TailStorage
 from pyraft.host.replica.machine.state import ReplicaState
 from pyraft.host.replica.skipping.rules import Rules
 from pyraft.host.replica.skipping.skipper import Skipper
@@ -11,6 +12,7 @@ from pyraft.host.snapshots.marks import Marks
 from pyraft.service.statemachine.machine import Machine
 from rafttest.sim.service.invariants import Checker
 from rafttest.sim.service.run import PartsRun, simulate_failing
+from rafttest.virtual import disk
 
 
 def an_entry_from_before_the_start_is_marked(patch):
@@ -77,3 +79,18 @@ def test_simulator_detects_each_planted_bug_in_handling_failed_commands_and_name
 def test_simulated_cluster_that_skips_failing_state_machine_commands_violates_no_invariant():
     result = simulate_failing(PartsRun(2, ("level",)))
     assert (result.violation, "commands skipped" in result.counts) == (None, True)
+
+
+@pytest.mark.long
+def test_failing_commands_replay_their_entries_from_the_disk_with_thresholds(monkeypatch):
+    reads = []
+
+    def make_tail(*arguments):
+        *first, read, memory = arguments
+        return TailStorage(*first, lambda *span: reads.append(span) or read(*span), memory)
+
+    monkeypatch.setattr(disk, "TailStorage", make_tail)
+    one = next(one for seed in count(1) if "thresholds" in (one := PartsRun(seed, ("level",))).options().faults)
+    result = simulate_failing(one)
+    assert (result.violation, "commands skipped" in result.counts) == (None, True)
+    assert reads
