@@ -7,13 +7,12 @@ nodes in its options have been replaced.
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import os
 from contextlib import suppress
 from pathlib import Path
 
-from pyraft.host.support import rename, sync_directory
+from pyraft.host.support import rename, sync_directory, to_thread
 
 from .meta.cluster_map import ClusterMap
 
@@ -42,7 +41,7 @@ class MapFile:
         if self._path is None or found.version == self._version:
             return
         try:
-            await asyncio.to_thread(_write, self._path, found.encode())
+            await to_thread(_write, self._path, found.encode())
             self._version, self._has_failed = found.version, False
         except OSError as error:
             if not self._has_failed:

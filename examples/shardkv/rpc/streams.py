@@ -85,7 +85,10 @@ class GrpcStreams:
         host, _, port = address.rpartition(":")
         context = self._files.current().context if self._files else None
         loop = asyncio.get_running_loop()
-        transport, _ = await loop.create_connection(asyncio.Protocol, host.strip("[]"), int(port), ssl=context)
+        try:
+            transport, _ = await loop.create_connection(asyncio.Protocol, host.strip("[]"), int(port), ssl=context)
+        except RuntimeError as error:  # The system has refused a thread for the look-up.
+            raise OSError(f"cannot look up {host}: {error}") from error
         certificate = transport.get_extra_info("peercert") or {}
         transport.abort()
         names: list[str] = [name for kind, name in certificate.get("subjectAltName", ()) if kind == "DNS"]

@@ -15,7 +15,7 @@ from ipaddress import ip_address
 from typing import Final
 
 from pyraft.host.base.arguments import check_type
-from pyraft.host.base.workers import outlive
+from pyraft.host.base.workers import THREAD_ADVICE, outlive
 
 Target = tuple[socket.AddressFamily, tuple[str | int, ...]]
 """An address family and a socket address."""
@@ -50,7 +50,7 @@ class Resolver:
             try:
                 thread.start()
             except RuntimeError as error:  # the thread limit is reached
-                raise OSError(f"cannot look up {host}: {error}") from None
+                raise OSError(f"cannot look up {host}: {error}; {THREAD_ADVICE}") from None
             self._running[key] = running
             running.add_done_callback(lambda done: self._end(key, done))
         return await outlive(running)
