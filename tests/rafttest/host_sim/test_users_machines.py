@@ -1,5 +1,7 @@
 """The host simulator finds the mistakes of a user's state machine, and lists what it has not compared."""
 
+import re
+
 import pytest
 
 from rafttest.__main__ import main
@@ -70,6 +72,35 @@ class Bank(Application):
 @pytest.mark.parametrize("seed", [1, 3, 7])
 def test_faulty_snapshot_code_is_detected_even_if_the_state_machine_has_no_digest_method(machine, seed):
     assert run(seed, application=Bank(machine)).violation.invariant in ("H1", "H4")
+
+
+def test_difference_between_members_is_reported_with_the_rule_that_the_replay_finds_broken():
+    violation = run(1, application=Bank(InstallsNothing)).violation
+    assert re.match(r"H1: node \d applies .*; group main: the replay differs .* must restore all", str(violation))
+
+
+def test_durable_state_machines_are_closed_during_the_run_and_never_used_afterwards():
+    made, counts = [], []
+
+    class Durable(WithDigest):
+        is_open = True
+        saved = save = sync = install_files = lambda *_: b""
+
+        def __init__(self):
+            super().__init__()
+            made.append(self)
+            counts.append(sum(one.is_open for one in made))
+
+        def apply(self, requests):
+            assert self.is_open
+            return super().apply(requests)
+
+        def close(self):
+            self.is_open = False
+
+    assert run(3, application=Bank(Durable)).violation is None
+    assert max(counts) < len(made) / 2
+    assert not any(one.is_open for one in made)
 
 
 @pytest.mark.parametrize("machine", [WithDigest, EncodesAView])
