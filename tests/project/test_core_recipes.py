@@ -1,0 +1,310 @@
+"""Recipes for members, transports and ports. Each is run through its fault, with and without its condition."""
+
+import asyncio
+from contextlib import suppress
+from random import Random
+
+import pytest
+import virtual_time
+from code_blocks import code_of
+from host_cluster import Notebook
+from virtual_hosts import play
+
+from pyraft import NO_LIMIT, Config, MemoryStorage, NullLogger, Peer, RawNode, StepError, aio
+from raftpb import (
+    ConfChange,
+    ConfChangeSingle,
+    ConfChangeType,
+    ConfChangeV2,
+    ConfState,
+    EntryType,
+    HardState,
+    Snapshot,
+    SnapshotMetadata,
+    decode_change,
+)
+from rafttest.record import Player, RecordingNode, read_segment
+
+ADD, REMOVE = ConfChangeType.ConfChangeAddNode, ConfChangeType.ConfChangeRemoveNode
+
+
+class Member:
+    """Its state is the list of the applied proposals."""
+
+    def __init__(self, id, log=None, peers=()):
+        self.log = log or MemoryStorage()
+        self.node = RawNode(Config(id=id, storage=self.log, random=Random(id), logger=NullLogger()))
+        self.state = self.log.snapshot().data.split()
+        self.apply_change = self.node.apply_conf_change
+        if peers:
+            self.node.bootstrap([Peer(peer) for peer in peers])
+
+    leads = property(lambda self: self.node.basic_status().soft_state.leader == self.node.config.id)
+    is_joint = property(lambda self: bool(self.node.status().config.conf_state().voters_outgoing))
+
+    def work(self):
+        while self.node.has_ready():
+            ready = self.node.ready()
+            self.log.append(ready.entries)
+            if ready.hard_state is not None:
+                self.log.set_hard_state(ready.hard_state)
+            yield from ready.messages
+            for entry in ready.committed_entries:
+                if entry.type is not EntryType.EntryNormal:
+                    self.apply_change(decode_change(entry))
+                elif entry.data:
+                    self.state.append(entry.data)
+            self.node.advance()
+
+
+class Group(dict):
+    """The members by id. Node 1 leads nodes 2 and 3. Those in `apart` reach only each other."""
+
+    def __init__(self):
+        super().__init__({id: Member(id, peers=(1, 2, 3)) for id in (1, 2, 3)})
+        self.in_flight, self.apart = [], set()
+        self.turn()
+        self[1].node.campaign()
+        self.wait()
+
+    def turn(self):
+        messages, self.in_flight = self.in_flight, []
+        for m in messages:
+            if m.to in self and (m.to in self.apart) == (m.from_ in self.apart):
+                with suppress(StepError):
+                    self[m.to].node.step(m)
+        for member in self.values():
+            member.node.tick()
+            self.in_flight += member.work()
+
+    def wait(self, turns=12):
+        for _ in range(turns):
+            self.turn()
+
+    def elect_and_write(self):
+        """Each leader proposes its id."""
+        self.wait(50)
+        for id, member in self.items():
+            if member.leads:
+                member.node.propose(b"%d" % id)
+        self.wait()
+
+    def change(self, kind, id):
+        self[1].node.propose_conf_change(ConfChange(kind, id))
+        self.wait()
+
+    def write(self, data, at=1):
+        self[at].node.propose(data)
+        self.wait()
+
+
+@pytest.mark.parametrize("waits_for_the_end", [True, False])
+def test_removed_voters_may_stop_only_after_the_joint_configuration(waits_for_the_end):
+    """membership.md, "Remove a member". Nodes 2 and 3 miss a few messages during the change."""
+    group = Group()
+    for id in (4, 5):
+        group[id] = Member(id)
+        group.change(ConfChangeType.ConfChangeAddLearnerNode, id)
+    changes = [ConfChangeSingle(kind, id) for kind, id in ((ADD, 4), (ADD, 5), (REMOVE, 2), (REMOVE, 3))]
+    group[1].node.propose_conf_change(ConfChangeV2(changes))
+    while not group[1].is_joint:
+        group.turn()
+    group.apart = {2, 3}
+    group.wait(3)
+    assert all(group[id].is_joint for id in (1, 4, 5))
+    if waits_for_the_end:
+        group.apart = set()
+        group.wait()
+    del group[2], group[3]
+    group.elect_and_write()
+    assert bool(group[4].state) is waits_for_the_end
+
+
+@pytest.mark.parametrize(("peers", "state"), [((), [b"old"]), ((4,), [b"4"])])
+def test_replacement_gets_the_data_only_without_bootstrap(peers, state):
+    """membership.md, "Recover from a lost disk"."""
+    group = Group()
+    group.write(b"old")
+    del group[3]
+    group.change(REMOVE, 3)
+    group[4] = Member(4, peers=peers)
+    group.wait(30)
+    if group[4].leads:
+        group.write(b"4", at=4)
+    group.change(ADD, 4)
+    assert group[4].state == state
+
+
+@pytest.mark.parametrize("applies_all", [True, False])
+def test_rebuilt_cluster_has_the_last_write_only_if_the_survivor_applies_its_whole_log(applies_all):
+    """membership.md, "Recover from a lost disk". Nodes 1 and 3 are lost just after the leader's answer."""
+    group = Group()
+    group[1].node.propose(b"acknowledged")
+    while not group[1].state:
+        group.turn()
+    old = group[2].log
+    last = old.last_index() if applies_all else old.initial_state()[0].commit
+    data = b" ".join(entry.data for entry in old.entries(1, last + 1, NO_LIMIT) if entry.type is EntryType.EntryNormal)
+    group.clear()
+    for id in (4, 5, 6):
+        log = MemoryStorage()
+        log.apply_snapshot(Snapshot(data, SnapshotMetadata(ConfState((4, 5, 6)), index=last, term=2)))
+        log.set_hard_state(HardState(2, 0, last))
+        group[id] = Member(id, log)
+    group.elect_and_write()
+    assert [member.state[:-1] for member in group.values()] == [[b"acknowledged"] if applies_all else []] * 3
+    assert group[4].state
+
+
+@pytest.mark.parametrize("disk", ["whole", "behind", "empty"])
+def test_member_that_returns_under_its_id_keeps_a_write_only_with_all_that_it_has_acknowledged(disk):
+    """The disk is behind if a loop sends before it syncs (performance.md). It is empty after a lost directory
+    (event-loops.md), or a change of language that leaves the storage out (differences.md).
+    """
+    group = Group()
+    behind = MemoryStorage()
+    behind.append(group[2].log.entries(1, group[2].log.last_index() + 1, NO_LIMIT))
+    behind.set_hard_state(group[2].log.initial_state()[0])
+    group.apart = {3}
+    group.write(b"acknowledged")
+    assert group[1].state
+    group[2] = Member(2, peers=(1, 2, 3)) if disk == "empty" else Member(2, group[2].log if disk == "whole" else behind)
+    group.apart = {1}
+    group.elect_and_write()
+    assert group[3].state
+    assert (b"acknowledged" in group[3].state) is (disk == "whole")
+
+
+@pytest.mark.parametrize(("keeps_counting", "value"), [(True, b"newer"), (False, b"late")])
+def test_late_write_is_refused_only_if_versions_outlast_a_deletion(keeps_counting, value):
+    """transport.md, "Guard against late writes". A write is a version and a value, which is empty for a deletion."""
+    group = Group()
+
+    def stored():
+        version, value = 0, b""
+        for write in group[1].state:
+            if write[0] == version:
+                value = write[1:]
+                version = version + 1 if value or keeps_counting else 0
+        return bytes([version]), value
+
+    group.write(stored()[0] + b"first")
+    group[2].node.propose(stored()[0] + b"late")
+    delayed = list(group[2].work())
+    group.write(stored()[0])
+    group.write(stored()[0] + b"newer")
+    group.in_flight += delayed
+    group.wait()
+    assert len(group[1].state) == 4
+    assert stored()[1] == value
+
+
+@pytest.mark.parametrize("applies_first", [True, False])
+def test_group_splits_if_membership_changes_are_applied_after_advance(applies_first):
+    """differences.md, "Port calls of RawNode". Only the leader gets to its queue of changes."""
+    group = Group()
+    queues = {} if applies_first else {id: [] for id in group}
+    for id, queue in queues.items():
+        group[id].apply_change = queue.append
+    for id in (4, 5, 6, 7):
+        group[id] = Member(id)
+        group.change(ADD, id)
+    for change in queues.get(1, ()):
+        group[1].node.apply_conf_change(change)
+    group.apart = {2, 3}
+    group.elect_and_write()
+    assert group[1].state == [b"1"]
+    assert (group[2].state == []) is applies_first
+
+
+@pytest.mark.parametrize(("reaches_peers", "count"), [(False, 1), (True, 2)])
+def test_recorded_readies_repeat_a_write_if_their_messages_reach_the_peers(reaches_peers, count, tmp_path):
+    """recording.md, "Test your own loop with it"."""
+    group = Group()
+    recorder = group[2].node = RecordingNode(group[2].node.config, tmp_path)
+    group[2].apply_change = recorder.apply_conf_change
+    group.wait()
+    group.write(b"pay", at=2)
+    recorder.close()
+
+    class Sender(Player):
+        def handed_out(self, made):
+            if reaches_peers:
+                group.in_flight += made.messages
+
+    (segment,) = tmp_path.iterdir()
+    assert Sender(read_segment(segment)).play() is None
+    group.wait()
+    assert group[1].state == [b"pay"] * count
+
+
+async def started_port():
+    """Return the names in etcd_port.py, and a server of that program that has applied one command."""
+    exec(code_of("docs/differences.md", "etcd_port.py"), port := {"__name__": "etcd_port"})
+    log = MemoryStorage()
+    server = port["Server"](aio.start_node(Config(id=1, storage=log), [Peer(1)]), log)
+    await port["propose"](server, b"x = 1")
+    assert await port["read"](server) == [b"x = 1"]
+    return port, server
+
+
+def test_etcd_port_keeps_its_state_when_it_restarts_after_a_snapshot():
+    async def scenario():
+        port, server = await started_port()
+        log = server.storage
+        log.create_snapshot(*server.node.node.applied_state(), b"\n".join(server.state))
+        await server.stop()
+        server = port["Server"](aio.restart_node(Config(id=1, storage=log)), log)
+        state = await port["read"](server)
+        await server.stop()
+        return state
+
+    assert virtual_time.run(scenario()) == [b"x = 1"]
+
+
+def test_etcd_port_takes_no_proposal_after_a_failed_write():
+    def fail(_):
+        raise OSError("the disk is full")
+
+    async def scenario():
+        port, server = await started_port()
+        server.persist = fail
+        await port["propose"](server, b"x = 2")
+        await asyncio.sleep(1)
+        with pytest.raises(aio.NodeStoppedError):
+            await port["propose"](server, b"x = 3")
+        with pytest.raises(OSError, match="the disk is full"):
+            await server.stop()
+
+    virtual_time.run(scenario())
+
+
+@pytest.mark.parametrize("raises", [True, False])
+def test_replica_gets_a_request_after_a_local_failure_only_if_apply_raises(raises):
+    """other-libraries.md, "Differences from braft"."""
+
+    class Failing(Notebook):
+        is_full = False
+
+        def apply(self, requests):
+            if not self.is_full:
+                return super().apply(requests)
+            if raises:
+                raise OSError("the disk is full")
+            return [b"error"] * len(requests)
+
+    async def scenario(hosts):
+        hosts.make_notebook = Failing
+        await hosts.start_all("main")
+        await hosts.lead(1)
+        hosts.notebooks[3, "main"].is_full = True
+        await hosts.propose(1, b"acknowledged")
+        await asyncio.sleep(1)
+        hosts.notebooks[3, "main"].is_full = False
+        if raises:
+            hosts.kill(3)
+            await hosts.start(3, "main")
+        assert await hosts.serves(3)
+        assert await hosts.read(3) == ([b"acknowledged"] if raises else [])
+
+    play(scenario)
