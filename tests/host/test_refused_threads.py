@@ -24,7 +24,7 @@ from pyraft.host.support import run_main, to_thread
 @pytest.mark.parametrize("pool", ["workers", "default"])
 def test_refused_job_raises_an_os_error_and_never_runs(pool):
     ran, workers = [], Workers(1)
-    start = workers.run if pool == "workers" else to_thread
+    start = workers.start if pool == "workers" else to_thread
 
     async def scenario():
         with no_new_threads(), pytest.raises(OSError, match=NAMES_THE_LIMIT):
