@@ -5,15 +5,16 @@ import socket
 import subprocess
 import sys
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
 
 import pytest
-from real_hosts import QUICK, cluster, run
+from real_hosts import QUICK, cluster, free_addresses, run
 from thread_limit import NAMES_THE_LIMIT, no_new_threads
 from waiting import until
 
-from pyraft.host import Client, LogError, NotServedError
+from pyraft.host import Client, Host, HostOptions, LogError, NotServedError, backup
 from pyraft.host.base.workers import Workers
 from pyraft.host.log.memory import MemoryLog
 from pyraft.host.log.thread import LogThread
@@ -160,3 +161,27 @@ def test_client_that_gets_no_thread_to_look_up_a_name_says_so():
                     await client.propose(b"a")
 
     run(scenario())
+
+
+def test_host_that_gets_no_thread_to_open_its_log_never_opens_it(tmp_path):
+    async def scenario():
+        options = HostOptions(cluster="test", node=1, founders={1: free_addresses(1)[0]}, data_dir=tmp_path / "data")
+        with no_new_threads(), pytest.raises(OSError, match=NAMES_THE_LIMIT):
+            await Host.open(options)
+        await to_thread(int)
+
+    run(scenario())
+    assert not (tmp_path / "data").exists()
+
+
+@pytest.mark.slow
+def test_backup_that_gets_no_thread_raises_an_os_error_and_writes_nothing_later(tmp_path):
+    async def scenario():
+        async with cluster(tmp_path, "main", size=1) as nodes:
+            asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor())  # It has no idle thread.
+            with no_new_threads(), pytest.raises(OSError, match=NAMES_THE_LIMIT):
+                await backup.save_all(nodes.hosts[1], tmp_path / "backup")
+            await to_thread(int)
+
+    run(scenario())
+    assert not (tmp_path / "backup").exists()
