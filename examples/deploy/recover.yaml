@@ -2,6 +2,8 @@
 # With all pods stopped, and the name of the one that has the data in place of shop-2:
 #
 #   sed s/SURVIVOR/shop-2/ recover.yaml | kubectl create -f -
+#
+# Once it has succeeded, delete the volume claims of all other pods, before any of them starts.
 apiVersion: batch/v1
 kind: Job
 metadata:
