@@ -1,7 +1,7 @@
 """Seeds that run in threads of one process, as on a Dask worker, have the same histories as alone."""
 
-import gc
 import logging
+import multiprocessing
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
@@ -9,8 +9,6 @@ from functools import partial
 
 import pytest
 
-from examples.own_loop.test_simulation import Simulated
-from rafttest import loop_sim
 from rafttest.host_sim import draw, run
 from rafttest.host_sim.application import Ledger
 from rafttest.host_sim.run import RunObserver, run_slow
@@ -45,25 +43,39 @@ def test_seed_beside_one_that_lowers_constants_keeps_its_history(other):
     assert logging.getLogger("pyraft.host").level == level
 
 
-@pytest.mark.long
-def test_seed_of_hosts_does_not_start_the_garbage_collector_during_a_seed_of_a_loop():
-    has_begun, collects = threading.Event(), set()
+def test_observer_can_run_another_seed():
+    inner = []
 
-    class Watching(Simulated):
-        def make_call(self, *arguments):
-            collects.add(gc.isenabled())
-            return super().make_call(*arguments)
+    class Observer(RunObserver):
+        def begins(self, cluster):
+            inner.append(run_hosts(2, seconds=0.5))
+
+    outer = run(7, options=replace(draw(7), seconds=0.5), observer=Observer())
+    assert [result.violation for result in (outer, *inner)] == [None, None]
+
+
+@pytest.mark.posix
+@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning")
+def test_child_that_is_forked_beside_a_run_can_run_a_seed():
+    has_begun, may_go_on = threading.Event(), threading.Event()
 
     class Observer(RunObserver):
         def begins(self, cluster):
             has_begun.set()
+            may_go_on.wait()
 
+    child = multiprocessing.get_context("fork").Process(target=run_hosts, args=(2, None, 0.5))
     with ThreadPoolExecutor(1) as pool:
-        hosts = pool.submit(run, 7, options=replace(draw(7), seconds=1.0), observer=Observer())
-        assert has_begun.wait(60)
-        assert loop_sim.run(1, program=Watching()).violation is None
-    assert hosts.result().violation is None
-    assert collects == {False}
+        try:
+            pool.submit(run, 7, options=replace(draw(7), seconds=0.5), observer=Observer())
+            assert has_begun.wait(60)
+            child.start()
+        finally:
+            may_go_on.set()
+    child.join(30)
+    status = child.exitcode
+    child.kill()
+    assert status == 0
 
 
 def test_seed_that_hangs_in_a_users_machine_does_not_block_other_seeds():
