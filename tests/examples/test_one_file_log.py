@@ -58,10 +58,11 @@ def test_second_process_is_refused_and_changes_nothing_until_the_store_is_closed
 @pytest.mark.posix
 def test_opening_that_fails_releases_the_lock(tmp_path):
     (tmp_path / "node.log").write_bytes(to_line({"not": "an identity"}))
-    with pytest.raises(TypeError):
+    with pytest.raises(TypeError) as failure:
         OneFileLog(tmp_path)
     (tmp_path / "node.log").unlink()
     assert open_in_another_process(tmp_path) == ""
+    del failure  # Until now, its traceback has kept the object alive.
 
 
 @pytest.mark.posix
@@ -81,3 +82,29 @@ def test_subclass_that_skips_init_inherits_a_working_close(tmp_path):
     store.close()
     with pytest.raises(RuntimeError):
         store.commit([NOTES])
+
+
+@pytest.mark.slow
+@pytest.mark.posix
+def test_subclass_with_its_own_close_releases_the_lock_when_it_is_dropped(tmp_path):
+    class Closing(OneFileLog):
+        def close(self):
+            os.close(self._file)
+
+    Closing(tmp_path).close()
+    assert open_in_another_process(tmp_path) == ""
+
+
+def test_subclass_keeps_a_lock_file_of_its_own(tmp_path):
+    class Locking(OneFileLog):
+        def __init__(self, directory):
+            self._lock_file = (directory / "own.lock").open("w")
+            super().__init__(directory)
+
+        def _unlock(self):
+            self._lock_file.close()
+
+    with closing(Locking(tmp_path)) as store:
+        assert not store._lock_file.closed
+    assert not store._lock_file.closed
+    store._unlock()
