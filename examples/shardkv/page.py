@@ -22,7 +22,7 @@ from typing import Final
 from aiohttp import web
 
 from pyraft.admin import Access, AccessRefusedError, HttpPort, Metrics, Role, is_loopback
-from pyraft.host.support import outlive, to_thread
+from pyraft.host.support import outlive
 
 from .figures import Figures
 from .meta.cluster_map import ClusterMap, ShardGroup
@@ -125,8 +125,8 @@ async def serve(node: Node, listen: str) -> web.AppRunner:
         return await handler(request)
 
     host, _, number = listen.rpartition(":")
-    found = await to_thread(
-        socket.getaddrinfo, host.strip("[]") or None, int(number), type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
+    found = await asyncio.get_running_loop().getaddrinfo(
+        host.strip("[]") or None, int(number), type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
     )
     places = {place: family for family, _, _, _, place in found}
     is_public = not all(is_loopback(str(place[0])) for place in places)

@@ -4,7 +4,7 @@ import asyncio
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from real_hosts import cluster, run
+from real_hosts import cluster
 from thread_limit import NAMES_THE_LIMIT, no_new_threads
 
 from pyraft.admin import serve_admin
@@ -17,4 +17,4 @@ def test_port_that_gets_no_thread_for_its_look_up_names_the_limit(tmp_path):
             with no_new_threads(), pytest.raises(OSError, match=f"cannot open the admin port.*{NAMES_THE_LIMIT}"):
                 await serve_admin(nodes.hosts[1], "localhost:0")
 
-    run(scenario())
+    asyncio.run(scenario())  # uvloop has threads of its own.

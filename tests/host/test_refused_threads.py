@@ -185,3 +185,13 @@ def test_backup_that_gets_no_thread_raises_an_os_error_and_writes_nothing_later(
 
     run(scenario())
     assert not (tmp_path / "backup").exists()
+
+
+def test_host_raises_a_runtime_error_if_the_default_executor_is_shut_down(tmp_path):
+    async def scenario():
+        await asyncio.get_running_loop().shutdown_default_executor()
+        options = HostOptions(cluster="test", node=1, founders={1: free_addresses(1)[0]}, data_dir=tmp_path / "data")
+        with pytest.raises(RuntimeError):
+            await Host.open(options)
+
+    run(scenario())
