@@ -17,4 +17,5 @@ def test_port_that_gets_no_thread_for_its_look_up_names_the_limit(tmp_path):
             with no_new_threads(), pytest.raises(OSError, match=f"cannot open the admin port.*{NAMES_THE_LIMIT}"):
                 await serve_admin(nodes.hosts[1], "localhost:0")
 
-    asyncio.run(scenario())  # uvloop has threads of its own.
+    with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:  # uvloop has threads of its own.
+        runner.run(scenario())
