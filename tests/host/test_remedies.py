@@ -6,11 +6,12 @@ from contextlib import ExitStack, closing, suppress
 
 import pytest
 from durable_sums import Sums
-from real_hosts import Cluster, run
+from real_hosts import Cluster, cluster, run
 from virtual_hosts import address, play
 
 from pyraft import Config, Peer, RawNode
-from pyraft.host import GroupOptions, HostError
+from pyraft.host import DirectoryLockedError, GroupOptions, HostError
+from pyraft.host.backup import restore, save
 from pyraft.io import SqliteStorage
 from raftpb import EntryType, decode_change
 
@@ -256,6 +257,46 @@ def test_a_directory_that_is_put_back_keeps_all_writes_only_if_it_is_the_origina
         finally:
             for host in hosts.values():
                 await host.close()
+
+    run(scenario())
+
+
+@pytest.mark.slow
+@both_ways
+def test_a_node_whose_directory_is_locked_keeps_its_writes_only_if_it_waits_for_that_directory(tmp_path, is_followed):
+    async def scenario():
+        async with cluster(tmp_path, "main", size=1) as first:
+            await first.group(1).propose(b"first")
+            with pytest.raises(DirectoryLockedError):
+                await Cluster(tmp_path, size=1).start(1)
+            if is_followed:
+                await first.stop(1)
+            async with cluster(tmp_path if is_followed else tmp_path / "other", "main", size=1) as second:
+                await second.group(1).propose(b"second")
+                assert second.notebooks[1, "main"].lines == ([b"first", b"second"] if is_followed else [b"second"])
+
+    run(scenario())
+
+
+@pytest.mark.slow
+def test_the_writes_of_a_second_cluster_that_is_emptied_are_left_only_in_its_backup(tmp_path):
+    async def scenario():
+        async with cluster(tmp_path, "main", size=1, spare=1) as nodes:
+            await nodes.group(1).propose(b"intended")
+            await nodes.start(2, "main", founders={2: nodes.addresses[2]}, join=[])
+            await nodes.group(2).propose(b"stray")
+            await save(nodes.group(2), tmp_path / "backup")
+            await nodes.stop(2)
+            shutil.rmtree(tmp_path / "2")
+            await nodes.start(2, "main")
+            await nodes.group(1).change(add={2: nodes.addresses[2]})
+            await nodes.group(2).read()
+            assert [nodes.notebooks[id, "main"].lines for id in (1, 2)] == [[b"intended"]] * 2
+        restored = Cluster(tmp_path / "restored", size=1)
+        restore(tmp_path / "backup", restored.directory / "1", cluster="test", node=1, founders=restored.founders)
+        async with await restored.start(1, "main"):
+            await restored.group(1).read()
+            assert restored.notebooks[1, "main"].lines == [b"stray"]
 
     run(scenario())
 

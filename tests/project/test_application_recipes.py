@@ -251,6 +251,41 @@ def test_cancelled_job_keeps_its_lock_until_its_thread_has_ended(real_app):
     asyncio.run(main())
 
 
+@pytest.mark.parametrize("waits", [True, False], ids=["stopped and awaited", "left running"])
+def test_child_task_of_a_cancelled_job_works_beside_the_next_run_unless_the_job_ends_it(waits):
+    app, unsent, sent, children = Service(), list(range(20)), [], []
+
+    async def send_invoices():
+        while unsent:
+            invoice = unsent[0]
+            await asyncio.sleep(1)
+            sent.append(invoice)
+            with suppress(ValueError):
+                unsent.remove(invoice)
+
+    @app.singleton(every=1)
+    async def invoices(turn):
+        children.append(child := asyncio.create_task(send_invoices()))
+        try:
+            await asyncio.wait([child])
+        finally:
+            if waits:
+                child.cancel()
+                await asyncio.wait([child])
+
+    async def main():
+        nodes = await start_cluster(app, replay=False)
+        await nodes.until(lambda: len(sent) > 2)
+        leader, (follower, _) = await nodes.leader(), await nodes.followers()
+        await leader.run(leader.node.group.transfer(follower.id))
+        await nodes.until(lambda: not unsent and all(child.done() for child in children))
+        assert len(children) > 1
+        assert set(sent) == set(range(20))
+        assert (len(sent) == 20) == waits
+
+    run(main())
+
+
 @pytest.mark.parametrize(("name", "expected"), [("report", 1), ("", 2)], ids=["the old name", "no name"])
 def test_renamed_daily_job_runs_again_at_once_unless_it_keeps_its_name(name, expected):
     old, new, runs = Service(), Service(), []

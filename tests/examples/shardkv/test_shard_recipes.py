@@ -16,7 +16,7 @@ from examples.shardkv.node import Node
 from examples.shardkv.routes import Routes
 from examples.shardkv.rpc import eraftkv_pb2 as pb
 from examples.shardkv.states import StateOptions
-from pyraft.host import GroupOptions
+from pyraft.host import GroupOptions, NotServedError
 
 pytestmark = pytest.mark.long
 
@@ -80,6 +80,34 @@ def test_ctl_exits_with_1_for_a_missing_key_or_an_outage_and_with_3_for_an_unkno
             monkeypatch.setattr(Routes, "propose", lose_the_quorum_first)
             assert await exit_code(servers, "put", key, "other") == 3
             assert await exit_code(servers, "get", key) == 1
+
+    in_virtual_time(scenario())
+
+
+@pytest.mark.parametrize("calls_again", [False, True], ids=["the client's retry", "a second call"])
+def test_write_whose_answer_is_lost_counts_once_unless_its_caller_repeats_it(tmp_path, monkeypatch, calls_again):
+    async def scenario():
+        async with store(tmp_path, 1) as (_, routes):
+            await routes.change("join 1")
+            await rest(routes)
+            client, propose, applied = ShardClient(routes), Routes.propose, asyncio.Event()
+            await client.add(KEYS[0], 1)
+
+            async def lose_the_first_answer(*arguments, **options):
+                answer = await propose(*arguments, **options)
+                if not applied.is_set():
+                    applied.set()
+                    await asyncio.sleep(1)
+                    raise NotServedError("the answer was lost", may_still_happen=True)
+                return answer
+
+            monkeypatch.setattr(Routes, "propose", lose_the_first_answer)
+            call = asyncio.create_task(client.add(KEYS[0], 10))
+            await applied.wait()
+            if calls_again:
+                call.cancel()
+                call = client.add(KEYS[0], 10)
+            assert await call == (21 if calls_again else 11)
 
     in_virtual_time(scenario())
 
