@@ -5,11 +5,13 @@ Where the advice is prose, a wrong variant shows that the fault bites.
 
 import asyncio
 from dataclasses import dataclass, field
+from datetime import UTC, datetime, timedelta, timezone
+from enum import Enum
 from functools import cached_property
 
 import pytest
 from code_blocks import code_of
-from msgspec import Struct
+from msgspec import Struct, defstruct
 from msgspec.msgpack import decode, encode
 
 from pyraft.processes import free_ports
@@ -172,6 +174,82 @@ def test_attribute_that_a_command_changes_survives_a_snapshot_only_as_a_field(ki
     assert run(main()) == kept
 
 
+@pytest.mark.parametrize(("is_utc", "day"), [(True, 2), (False, 1)], ids=["stored in UTC", "stored in local time"])
+def test_local_day_survives_a_snapshot_only_if_the_time_is_stored_in_utc(is_utc, day):
+    tokyo = timezone(timedelta(hours=9))
+
+    class Till(State):
+        opened: datetime | None = None
+        days: list[int] = []  # noqa: RUF012
+
+        @command
+        def open(self, at: datetime) -> None:
+            self.opened = at if is_utc else at.astimezone(tokyo)
+
+        @command
+        def sell(self) -> list[int]:
+            self.days.append((self.opened.astimezone(tokyo) if is_utc else self.opened).day)
+            return self.days
+
+    async def main():
+        node = await only_node(Till)
+        await node.call(Till.open, datetime(2027, 1, 1, 20, tzinfo=UTC))
+        await take_snapshot(node)
+        assert await node.call(Till.sell) == [2]
+        await node.restart()
+        return await node.call(Till.sell)
+
+    assert run(main()) == [day, day]
+
+
+def sizes(names):
+    return Enum("Size", names)  # numbered as by auto()
+
+
+def box(names):
+    return defstruct("Box", [(name, int, 0) for name in names.split()], array_like=True)
+
+
+def journal(kind, describe):
+    class Journal(State):
+        lines: list[str] = []  # noqa: RUF012
+
+        @command
+        def add(self, value: kind) -> list[str]:
+            self.lines.append(describe(value))
+            return self.lines
+
+        @query
+        def read(self) -> list[str]:
+            return self.lines
+
+    return Journal
+
+
+SIZE, BOX = sizes("small large"), box("width height")
+
+
+@pytest.mark.parametrize(
+    ("old", "value", "describe", "right", "wrong"),
+    [
+        (SIZE, SIZE.large, lambda size: size.name, sizes("small large medium"), sizes("small medium large")),
+        (BOX, BOX(1, 2), lambda box: str(box.height), box("width height depth"), box("width depth height")),
+        (float, 1, str, float | None, float | int),
+    ],
+    ids=["enum value", "field", "member of a union"],
+)
+def test_restart_keeps_earlier_calls_only_if_an_addition_keeps_their_meaning(old, value, describe, right, wrong):
+    async def survives(new):
+        before, after = journal(old, describe), journal(new, describe)
+        node = await only_node(before)
+        acknowledged = await node.call(before.add, value)
+        await node.restart(Service(after))
+        return await node.call(after.read) == acknowledged
+
+    assert run(survives(right))
+    assert not run(survives(wrong))
+
+
 def ledger(ignores):
     class Ledger(State):
         shares: list[int] = []  # noqa: RUF012
@@ -233,3 +311,19 @@ def test_field_that_another_running_version_uses_survives_only_if_its_removal_wa
         return await node.table(theirs).get("tea")
 
     assert run(main()) == ProductWithNote(1, note)
+
+
+def test_transaction_that_its_caller_has_timed_out_can_still_commit():
+    sales = Table("sales/", int)
+
+    async def sell(tx):
+        tx.set(sales, "tea", 1)
+
+    async def main():
+        node = await (await start_cluster(Service(), replay=False)).leader()
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(node.transact(sell), 0.001)
+        await asyncio.sleep(1)
+        return await node.table(sales).get("tea")
+
+    assert run(main()) == 1
