@@ -1,4 +1,4 @@
-"""`Secret` and `Credential` provide TLS without certificate files. Both are accepted wherever `TlsFiles` is.
+"""`Secret` and `Credential` provide TLS without certificate files, for nodes and for clients.
 
 holder            names in its certificate    may be a server
 a node            node-ID, pyraft             yes
