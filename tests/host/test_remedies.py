@@ -5,7 +5,7 @@ import shutil
 from contextlib import ExitStack, closing, suppress
 
 import pytest
-from durable_sums import Sums
+from durable_sums import KINDS, Sums
 from real_hosts import Cluster, cluster, run
 from virtual_hosts import address, play
 
@@ -78,14 +78,40 @@ def test_a_replacement_gets_the_right_state_only_from_a_leader_that_has_it(is_fo
     async def scenario(hosts):
         counters = {id: await start(hosts, id, Counter()) for id in (1, 2, 3)}
         await hosts.lead(1)
+        await hosts.on(1, hosts.group(1).change(priorities={1: 2}))
         counters[1].count = counters[2].count = -5
         await write(hosts, 25)
         if is_followed:
+            for id in (1, 2):
+                await hosts.on(id, hosts.hosts[id].drain())
+        else:
             await hosts.lead(3)
+        await asyncio.sleep(10)  # The priority undoes a transfer.
         new = await start(hosts, 4, Counter())
         await hosts.on(3, hosts.group(3).change(add={4: address(4)}, remove=[2]))
         assert await hosts.serves(4)
         assert new.count == (25 if is_followed else 20)
+
+    play(scenario)
+
+
+@both_ways
+def test_nodes_that_a_change_waits_for_join_the_group_only_if_they_open_it_without_founders(is_followed):
+    async def scenario(hosts):
+        for id in range(1, 6):
+            await hosts.start(id, "main")
+        await hosts.lead(1)
+        await hosts.on(1, hosts.group(1).change(add={4: address(4), 5: address(5)}))
+        await hosts.open_group(4, "orders", founders=[4])
+        await hosts.propose(4, b"first", "orders")
+        orders = hosts.group(4, "orders")
+        await hosts.on(4, orders.change(add={1: address(1), 2: address(2)}, wait=False))
+        await hosts.until(lambda: all(orders.why_unfit(id) == "it has not opened the group" for id in (1, 2)))
+        for id in (1, 2):
+            await hosts.open_group(id, "orders", founders=[] if is_followed else None)
+        assert await hosts.serves(1, "orders")
+        await hosts.propose(1, b"second", "orders")
+        assert await hosts.read(4, "orders") == ([b"first", b"second"] if is_followed else [b"first"])
 
     play(scenario)
 
@@ -185,6 +211,33 @@ def test_a_deleted_initial_row_stays_deleted_only_if_a_request_has_inserted_it(s
         assert await hosts.propose(2, b"DELETE FROM sums") == (b"0" if is_followed else b"1")
 
     play(scenario)
+
+
+@both_ways
+def test_a_request_that_rocksdb_refuses_counts_nothing_only_if_it_is_checked_first(sums, is_followed):
+    pytest.importorskip("rocksdict")
+
+    class Batches(KINDS["rocksdb"]):
+        def apply_request(self, pairs, request):
+            amounts = request.data.split()
+            if is_followed and not all(amount.isdigit() for amount in amounts):
+                return b"refused"
+            for amount in amounts:
+                if not amount.isdigit():
+                    return b"refused"
+                pairs.put(b"a", b"%d" % (self.sum("a") + int(amount)))
+            return b"added"
+
+    async def scenario(hosts):
+        await start(hosts, 1, sums(1, Batches))
+        assert await hosts.propose(1, b"5 one") == b"refused"
+        assert await hosts.propose(1, b"5 1") == b"added"
+        await stop(hosts, 1)
+        restarted = await start(hosts, 1, sums(1, Batches))
+        assert await hosts.serves(1)
+        assert restarted.sum("a") == (6 if is_followed else 11)
+
+    play(scenario, size=1)
 
 
 async def start_replica(hosts, id, *, lists_itself=False):
