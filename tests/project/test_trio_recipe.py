@@ -1,0 +1,90 @@
+"""The trio program of docs/event-loops.md, with nodes of own_loop on a virtual clock and network."""
+
+import asyncio
+import threading
+from random import Random
+
+import pytest
+from code_blocks import code_of
+from waiting import SECONDS
+
+from examples.own_loop.startup import running_node
+from pyraft.host.base.system import System
+from rafttest.virtual.loop import VirtualLoop
+from rafttest.virtual.network import VirtualNetwork, directions_between
+from rafttest.virtual.process import Process
+
+trio = pytest.importorskip("trio", reason="trio is not installed")
+
+CLUSTER = {id: f"127.0.0.1:{7200 + id}" for id in (1, 2, 3)}
+
+
+@pytest.fixture
+def loop(monkeypatch):
+    loop = VirtualLoop()
+    loop.network = VirtualNetwork(loop, Random(1), lambda *_: 0.001, lambda _: None)
+    monkeypatch.setattr("pyraft.host.net.tcp.System", lambda: System(Random(1), loop.network.make_socket))
+    yield loop
+    loop.end()
+
+
+@pytest.fixture
+def nodes(loop, tmp_path):
+    """Three nodes, of which the first leads."""
+    nodes, stopping = {}, asyncio.Event()
+
+    async def run(id):
+        async with running_node(id, CLUSTER, tmp_path / str(id)) as nodes[id]:
+            await stopping.wait()
+
+    async def start():
+        tasks = [loop.create_task(run(id), context=Process(id).context) for id in CLUSTER]
+        await asyncio.sleep(0.1)
+        nodes[1].raft.campaign()
+        await nodes[3].put(b"color", b"first")
+        return tasks
+
+    tasks = loop.run_until_complete(start())
+    yield nodes
+    stopping.set()
+    loop.run_until_complete(asyncio.wait(tasks))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("cancels", "value"), [(False, b"later"), (True, b"earlier")])
+def test_write_overwrites_a_later_one_only_if_its_task_is_cancelled(loop, nodes, cancels, value):
+    """Node 3 is cut off for half a second. The later write begins when the task of the earlier one has ended."""
+    node_thread = code_of("docs/event-loops.md", "node_thread.py")
+    program = code_of("docs/event-loops.md", "with_trio.py").replace("from node_thread import NodeThread", "")
+    exec((node_thread + "\n" + program).replace("own_loop", "examples.own_loop"), names := {"__name__": "with_trio"})
+
+    # The test runs the virtual loop by hand, in place of the node's thread.
+    node = names["NodeThread"](3)
+    node._loop, node._node, node.ended = loop, nodes[3], names["Future"]()
+    is_submitted, wait_for = threading.Event(), node._wait_for
+
+    def note_and_wait(result):
+        is_submitted.set()
+        return wait_for(result)
+
+    node._wait_for = note_and_wait
+
+    def end_the_outage():
+        loop.run_until_complete(asyncio.sleep(0.5))
+        loop.network.heal()
+        loop.run_until_complete(asyncio.sleep(5))
+
+    async def write_earlier():
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(names["retry"], node.put, b"color", b"earlier", b"id")
+            assert await trio.to_thread.run_sync(is_submitted.wait, SECONDS)
+            if cancels:
+                nursery.cancel_scope.cancel()
+            else:
+                end_the_outage()
+
+    loop.network.cut |= directions_between([3], CLUSTER)
+    trio.run(write_earlier)
+    loop.run_until_complete(nodes[1].put(b"color", b"later"))
+    end_the_outage()
+    assert [node.store.values[b"color"] for node in nodes.values()] == [value] * 3
