@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import suppress
+from dataclasses import replace
 from random import Random
 
 import pytest
@@ -215,6 +216,35 @@ def test_group_splits_if_membership_changes_are_applied_after_advance(applies_fi
     group.elect_and_write()
     assert group[1].state == [b"1"]
     assert (group[2].state == []) is applies_first
+
+
+@pytest.mark.parametrize("keeps_the_option", [False, True])
+def test_group_splits_if_conf_state_is_still_passed_once_the_snapshot_has_members(keeps_the_option):
+    """upgrading.md, "From 0.10". The first snapshots lack their members, and the group then grows."""
+    group = Group()
+
+    def restart(id):
+        member = group[id] = Member(id, group[id].log)
+        if keeps_the_option or member.log.snapshot().metadata.conf_state.is_empty():
+            member.node = RawNode(replace(member.node.config, conf_state=ConfState((1, 2, 3))))
+            member.apply_change = member.node.apply_conf_change
+
+    for id in (1, 2, 3):
+        group[id].log.create_snapshot(group[id].node.status().applied, ConfState(), b"")
+        restart(id)
+    group.wait(50)
+    next(member for member in group.values() if member.leads).node.transfer_leader(1)
+    group.wait()
+    for id in (4, 5, 6, 7):
+        group[id] = Member(id)
+        group.change(ADD, id)
+    for id in (2, 3):
+        group[id].log.create_snapshot(*group[id].node.applied_state(), b"")
+        restart(id)
+    group.apart = {2, 3}
+    group.elect_and_write()
+    assert group[1].state == [b"1"]
+    assert bool(group[2].state) is keeps_the_option
 
 
 @pytest.mark.parametrize(("reaches_peers", "count"), [(False, 1), (True, 2)])
