@@ -11,7 +11,7 @@ from code_blocks import code_of
 from host_cluster import Notebook
 from virtual_hosts import play
 
-from pyraft import NO_LIMIT, Config, MemoryStorage, NullLogger, Peer, RawNode, StepError, aio
+from pyraft import NO_LIMIT, Config, MemoryStorage, NullLogger, Peer, RawNode, SnapshotStatus, StepError, aio
 from raftpb import (
     ConfChange,
     ConfChangeSingle,
@@ -46,6 +46,9 @@ class Member:
     def work(self):
         while self.node.has_ready():
             ready = self.node.ready()
+            if ready.snapshot is not None:
+                self.log.apply_snapshot(ready.snapshot)
+                self.state = ready.snapshot.data.split()
             self.log.append(ready.entries)
             if ready.hard_state is not None:
                 self.log.set_hard_state(ready.hard_state)
@@ -198,6 +201,30 @@ def test_late_write_is_refused_only_if_versions_outlast_a_deletion(keeps_countin
     group.wait()
     assert len(group[1].state) == 4
     assert stored()[1] == value
+
+
+@pytest.mark.parametrize("index", [1, 0])
+def test_later_member_elects_itself_alone_if_the_first_snapshot_has_index_0(index):
+    """differences.md, "Other differences in Node", and membership.md, "Add a member"."""
+    group = Group()
+    group.in_flight = []
+    for id in (1, 2, 3):
+        log = MemoryStorage()
+        log.apply_snapshot(Snapshot(metadata=SnapshotMetadata(ConfState((1, 2, 3)), index=index, term=index)))
+        log.set_hard_state(HardState(index, 0, index))
+        group[id] = Member(id, log)
+    group[1].node.campaign()
+    group.wait()
+    group[4] = Member(4)
+    group.change(ADD, 4)
+    group[1].log.create_snapshot(*group[1].node.applied_state(), b"")
+    group[1].node.report_snapshot(4, SnapshotStatus.SnapshotFailure)  # The first one did not list node 4.
+    group.wait()
+    group.apart = {4}
+    group.elect_and_write()
+    assert group[1].state == [b"1"]
+    assert group[4].node.status().config.conf_state().voters == ((1, 2, 3, 4) if index else (4,))
+    assert group[4].state == ([] if index else [b"4"])
 
 
 @pytest.mark.parametrize("applies_first", [True, False])
