@@ -285,6 +285,28 @@ def test_correction_after_a_voter_is_lost_keeps_earlier_calls_only_if_it_keeps_t
     assert run(main()) == kept
 
 
+def test_call_that_succeeded_on_another_member_survives_only_with_the_code_of_that_member():
+    def fail_if_negative(cents, _):
+        if cents < 0:
+            raise KeyError(cents)
+
+    right, faulty = ledger(lambda *_: False), ledger(fail_if_negative)
+
+    async def main(corrected):
+        nodes = await start_cluster(Service(right), replay=False)
+        leader, (follower, _) = await nodes.leader(), await nodes.followers()
+        await follower.restart(Service(faulty))
+        await follower.call(faulty.split, 0, 1)
+        await leader.call(right.split, -4, 2)
+        await nodes.until(lambda: follower.failure is not None)
+        await follower.restart(Service(corrected))
+        return await follower.call(corrected.split, 3, 1)
+
+    assert run(main(right)) == [0, -2, 3]
+    with pytest.raises(AssertionError, match="have different states"):
+        run(main(ledger(lambda cents, _: cents < 0)))
+
+
 class Product(Struct):
     sold: int
 

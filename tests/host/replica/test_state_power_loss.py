@@ -1,4 +1,4 @@
-"""A durable SQLite state survives a power failure that follows a failed sync."""
+"""A durable SQLite state survives a power failure, also one that follows a failed sync."""
 
 import errno
 import os
@@ -37,14 +37,32 @@ def apply(count, data, root):
     return machine, capture
 
 
+def check(root, acknowledged):
+    with closing(Rows(root / "state")) as machine:
+        (count,) = machine.connection.execute("SELECT count(*) FROM rows").fetchone()
+        assert count == int(machine.saved() or 0) >= acknowledged.get("index", 0)
+
+
 @pytest.mark.parametrize(("rows", "row_bytes"), [(3, 0), (1, 1_200_000)])
 def test_state_that_is_synced_after_a_failed_sync_stays(rows, row_bytes):
-    def check(root, acknowledged):
-        with closing(Rows(root / "state")) as machine:
-            (count,) = machine.connection.execute("SELECT count(*) FROM rows").fetchone()
-            assert count == int(machine.saved() or 0) >= acknowledged.get("index", 0)
-
     PowerCuts(check).after_each("failed sync", partial(apply, rows, b"x" * row_bytes), then=partial(apply, 1, b""))
+
+
+def apply_and_close(synchronous, root):
+    class Tuned(Rows):
+        def set_up_connection(self, connection):
+            connection.execute(f"PRAGMA synchronous={synchronous}")
+
+    with closing(Tuned(root / "state")) as machine:
+        machine.apply([Request(1, 1, b"")])
+        machine.save(b"1")
+
+
+def test_state_survives_a_power_failure_while_it_closes_only_if_synchronous_stays_on():
+    cuts = PowerCuts(check, prepare=lambda root: Rows(root / "state").close())
+    cuts.during(partial(apply_and_close, "NORMAL"))
+    with pytest.raises(AssertionError, match=r"assert (0 == 1|1 == 0)"):  # The rows and the saved index disagree.
+        cuts.during(partial(apply_and_close, "OFF"))
 
 
 @pytest.fixture
