@@ -321,6 +321,7 @@ async def test_two_wiped_replicas_of_three_wait_until_a_quorum_of_old_volumes_re
     await check_waits(cluster[1], "its log and its /-/ready")
     away = f"node {volume.node} at {address(cluster[1])}"
     await check_waits(cluster[3], away, "Only if the volumes of a quorum are lost for good", advises_recovery=True)
+    assert "`pyraft show` finds furthest ahead" in cluster[3].node.why_not_ready  # The longest log may lack a commit.
     cluster[1].mount(volume)
     await cluster.start()
     await check_whole(cluster)
