@@ -147,3 +147,34 @@ def test_restart_swaps_the_values_of_reordered_fields_unless_they_are_stored_by_
         return await node.call(new.total)
 
     assert run(main()) == total
+
+
+def numbers(kind):
+    class Numbers(State):
+        numbers: list[kind] = []  # noqa: RUF012
+
+        @command
+        def add(self, number: kind) -> None:
+            self.numbers.append(number)
+
+        @query
+        def last(self) -> kind:
+            return self.numbers[-1]
+
+    return Numbers
+
+
+@pytest.mark.parametrize("has_snapshot", [False, True], ids=["from the log", "from a snapshot"])
+@pytest.mark.parametrize(("kind", "number"), [(int, 2**60 + 1), (float, 2**60)])
+def test_restart_silently_converts_a_value_that_fits_the_new_type_of_its_field(kind, number, has_snapshot):
+    old, new = numbers(int), numbers(kind)
+
+    async def main():
+        node = await only_node(Service(old))
+        await node.call(old.add, 2**60 + 1)
+        if has_snapshot:
+            await node.run(node.node.group.snapshot())
+        await node.restart(Service(new))
+        return await node.call(new.last)
+
+    assert run(main()) == number
