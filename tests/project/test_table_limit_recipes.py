@@ -109,3 +109,23 @@ def test_version_with_a_set_drops_the_repeated_items_of_a_field_that_has_become_
         tx.set(table, "tea", await tx.get(table, "tea"))
 
     assert sorted(stored_after(rewrite, {"stops": [1, 3, 1]})["stops"]) == [1, 3]
+
+
+class Priced(Struct):
+    cents: int = 100
+
+
+class PricedWithNote(Priced):
+    note: str = ""
+
+
+@pytest.mark.parametrize(("model", "cents"), [(PricedWithNote, 100), (Priced, None)], ids=["newest", "older"])
+def test_backfill_stores_a_default_only_with_the_newest_model(model, cents):
+    table = Table("shop/", model, removed=["unused"], strict=True)
+
+    async def backfill(tx):
+        product = await tx.get(table, "tea")
+        product.cents = 100
+        tx.set(table, "tea", product)
+
+    assert stored_after(backfill, {"unused": 1, "note": "needed"}).get("cents") == cents
