@@ -1,14 +1,17 @@
 """The trio program of docs/event-loops.md, with nodes of own_loop on a virtual clock and network."""
 
 import asyncio
+import re
 import threading
 from random import Random
 
 import pytest
-from code_blocks import code_of
+from code_blocks import ROOT, code_of
 from waiting import SECONDS
 
+from examples.own_loop.pending import UnavailableError
 from examples.own_loop.startup import running_node
+from examples.own_loop.store import REMEMBERED_REQUESTS
 from pyraft.host.base.system import System
 from rafttest.virtual.loop import VirtualLoop
 from rafttest.virtual.network import VirtualNetwork, directions_between
@@ -88,3 +91,33 @@ def test_write_overwrites_a_later_one_only_if_its_task_is_cancelled(loop, nodes,
     loop.run_until_complete(nodes[1].put(b"color", b"later"))
     end_the_outage()
     assert [node.store.values[b"color"] for node in nodes.values()] == [value] * 3
+
+
+def test_page_names_the_number_of_request_ids_that_a_node_remembers():
+    page = (ROOT / "docs/event-loops.md").read_text(encoding="utf-8")
+    assert re.search(rf"{REMEMBERED_REQUESTS:,}\s+other\s+writes", page)
+
+
+@pytest.mark.parametrize(("between", "value"), [(9, b"later"), (10, b"earlier")])
+def test_retry_overwrites_a_later_write_once_its_request_id_is_forgotten(loop, nodes, monkeypatch, between, value):
+    monkeypatch.setattr("examples.own_loop.store.REMEMBERED_REQUESTS", 10)
+
+    async def scenario():
+        loop.network.cut |= {(1, 3), (2, 3)}  # The write arrives, but node 3 does not learn that.
+        with pytest.raises(UnavailableError) as raised:
+            await nodes[3].put(b"color", b"earlier", b"id")
+        assert raised.value.may_still_happen
+        loop.network.heal()
+        await asyncio.sleep(5)
+        for number in range(between):
+            await nodes[1].put(b"color", b"later", b"%d" % number)
+        await nodes[3].put(b"color", b"earlier", b"id")
+        return [await node.get(b"color") for node in nodes.values()]
+
+    assert loop.run_until_complete(scenario()) == [value] * 3
+
+
+def test_write_with_the_request_id_of_another_is_acknowledged_but_dropped(loop, nodes):
+    loop.run_until_complete(nodes[1].put(b"color", b"red", b"1"))
+    loop.run_until_complete(nodes[2].put(b"size", b"large", b"1"))
+    assert loop.run_until_complete(nodes[2].get(b"size")) is None
