@@ -18,8 +18,9 @@ class HostError(Exception):
 class NotServedError(HostError):
     """A request was refused or timed out. The attribute `reason` explains why.
 
-    If `may_still_happen` is false, the request will never be applied, and you can retry it. If it is true, the request
-    may have been applied or may be applied later, so a retry is safe only within a session.
+    If `may_still_happen` is false, this call will never take effect, and you can repeat it. If it is true, the request
+    may have been applied or may be applied later, so a retry is safe only with the same `ClientNumber`. A second call
+    of `Client.propose` or of a service's command can apply it twice.
     """
 
     def __init__(self, reason: str, *, may_still_happen: bool) -> None:
@@ -81,8 +82,7 @@ class RequestRefusedError(ValueError):
 class SessionExpiredError(HostError):
     """The group has deleted the client's session, or the stored reply to this request.
 
-    This attempt was not applied, but an earlier one may have been. Register a new session, and read the state to find
-    out.
+    The request may have been applied. Register a new session, and read the state to find out.
     """
 
 
