@@ -121,7 +121,8 @@ class GroupDestroyedError(GroupError):
 class LogError(Exception):
     """Reading or writing the log failed or was refused, and nothing more will be written. `place` names the store.
 
-    The process must stop without sending or acknowledging anything. Fix the cause before you restart it.
+    The process must stop without sending or acknowledging anything. Before you restart it, fix the cause, and remount
+    the file system after an I/O error.
     """
 
     def __init__(self, place: str, problem: str) -> None:
