@@ -1,6 +1,7 @@
 """The host simulator finds the mistakes of a user's state machine, and lists what it has not compared."""
 
 import re
+from types import SimpleNamespace
 
 import pytest
 
@@ -82,18 +83,20 @@ def test_difference_between_members_is_reported_with_the_rule_that_the_replay_fi
 def test_durable_state_machines_are_closed_during_the_run_and_never_used_afterwards():
     made, counts = [], []
 
-    class Durable(WithDigest):
+    class Durable:
         is_open = True
         saved = save = sync = install_files = lambda *_: b""
 
         def __init__(self):
-            super().__init__()
             made.append(self)
             counts.append(sum(one.is_open for one in made))
 
         def apply(self, requests):
             assert self.is_open
-            return super().apply(requests)
+            return [b""] * len(requests)
+
+        def capture(self):
+            return SimpleNamespace(write=lambda writer: None, close=lambda: None)
 
         def close(self):
             self.is_open = False
