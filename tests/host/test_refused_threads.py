@@ -57,6 +57,15 @@ def test_main_keeps_its_outcome_if_asyncio_gets_no_thread_to_end():
         assert run_main(main()) == 7
 
 
+def test_main_runs_inside_an_event_loop_if_a_library_has_made_asyncio_run_reentrant(monkeypatch):
+    async def notebook():
+        with ThreadPoolExecutor(1) as pool:
+            monkeypatch.setattr(asyncio, "run", lambda main, run=asyncio.run: pool.submit(run, main).result())
+            return run_main(asyncio.sleep(0, 7))
+
+    assert asyncio.run(notebook()) == 7
+
+
 def test_log_works_on_the_loop_with_one_warning_until_it_gets_its_thread(caplog):
     async def scenario():
         log = LogThread()
