@@ -1,6 +1,7 @@
-"""The guides' advice on SQLite requests, joining a group and new features holds through the fault that it is about."""
+"""The advice on a host's state machines, groups and threads holds through the fault that it is about."""
 
 import ast
+import asyncio
 import re
 import sqlite3
 from contextlib import closing
@@ -9,9 +10,10 @@ import pytest
 from code_blocks import ROOT, code_of
 from disk_setup import killed
 from host_cluster import Notebook
+from printed_code import load, part_of
 from virtual_hosts import address, play
 
-from pyraft.host import GroupError, NotServedError, Request, SqliteStateMachine, Versions
+from pyraft.host import BlockingHost, GroupError, NotServedError, Request, SqliteStateMachine, Versions
 
 INSERT = 'connection.execute("INSERT INTO names VALUES (?)", (request.data,))'
 
@@ -186,3 +188,47 @@ def test_founders_of_the_cluster_join_a_group_of_other_nodes_without_creating_a_
             assert await hosts.read(id, "orders") == [b"first", b"second"]
 
     play(scenario)
+
+
+@pytest.mark.parametrize("raises", [True, False])
+def test_replica_gets_a_request_after_a_local_failure_only_if_apply_raises(raises):
+    """other-libraries.md, "Differences from braft"."""
+
+    class Failing(Notebook):
+        is_full = False
+
+        def apply(self, requests):
+            if not self.is_full:
+                return super().apply(requests)
+            if raises:
+                raise OSError("the disk is full")
+            return [b"error"] * len(requests)
+
+    async def scenario(hosts):
+        hosts.make_notebook = Failing
+        await hosts.start_all("main")
+        await hosts.lead(1)
+        hosts.notebooks[3, "main"].is_full = True
+        await hosts.propose(1, b"acknowledged")
+        await asyncio.sleep(1)
+        hosts.notebooks[3, "main"].is_full = False
+        if raises:
+            hosts.kill(3)
+            await hosts.start(3, "main")
+        assert await hosts.serves(3)
+        assert await hosts.read(3) == ([b"acknowledged"] if raises else [])
+
+    play(scenario)
+
+
+@pytest.mark.slow
+def test_result_of_the_printed_read_does_not_change_with_the_state():
+    usernames = load(code_of("docs/host/state-machines.md", "usernames.py"))
+    names = usernames.Usernames()
+    look = part_of(code_of("docs/host/threads.md", "blocking.py"), ast.FunctionDef, "copy_names")
+    with BlockingHost(usernames.OPTIONS) as host:
+        group = host.open_group("names", names)
+        group.propose(b"ada").result()
+        taken = group.read(load(look, names=names).copy_names).result()
+        group.propose(b"bob").result()
+    assert [*taken] == ["ada"]

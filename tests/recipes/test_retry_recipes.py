@@ -1,15 +1,22 @@
 """What the manual says about retrying a write holds when the first attempt has taken effect."""
 
 import asyncio
+import json
+import threading
+from itertools import count
 
 import pytest
 from client_ports import client_of, start_serving
+from code_blocks import code_of
+from printed_code import FASTAPI, load, shop
 from virtual_hosts import play
 
-from pyraft.host import ClientNumber, GroupOptions, NotServedError, SessionExpiredError
+from pyraft.host import BlockingHost, ClientNumber, GroupOptions, NotServedError, SessionExpiredError
 from pyraft.service import LockLostError, Service, Table
 from rafttest.service import run, start_cluster
 from rafttest.virtual.connection import OUTSIDE
+
+# -- a host
 
 
 async def lose_the_answers(hosts, client):
@@ -77,6 +84,31 @@ def test_only_call_of_a_client_was_applied_although_its_session_has_expired():
     play(scenario)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(("has_session", "expected"), [(True, b"yours"), (False, b"taken")])
+def test_request_whose_future_was_cancelled_is_applied_again_unless_it_is_repeated_in_a_session(has_session, expected):
+    usernames = load(code_of("docs/host/state-machines.md", "usernames.py"))
+    applying, cancelled = threading.Event(), threading.Event()
+
+    class Slow(usernames.Usernames):
+        def apply(self, requests):
+            applying.set()
+            cancelled.wait(10)
+            return super().apply(requests)
+
+    with BlockingHost(usernames.OPTIONS) as host:
+        group = host.open_group("names", Slow())
+        more = {"client": ClientNumber(host.call(group.group.register_client()).result(), 1)} if has_session else {}
+        reply = group.propose(b"ada", **more)
+        assert applying.wait(10)
+        assert reply.cancel()
+        cancelled.set()
+        assert group.propose(b"ada", **more).result() == expected
+
+
+# -- a service
+
+
 def test_earlier_transaction_of_a_block_stays_committed_when_the_fence_rejects_a_later_one():
     app, paid = Service(), Table("paid/", int)
 
@@ -108,5 +140,63 @@ def test_earlier_transaction_of_a_block_stays_committed_when_the_fence_rejects_a
         assert not raised.value.may_still_happen
         await follower.run(pay_both(lambda: asyncio.sleep(0)))
         assert await follower.run(payments()) == [2, 1]
+
+    run(main())
+
+
+@pytest.mark.slow
+def test_command_that_its_caller_repeats_after_a_timeout_is_applied_twice():
+    first = shop(1)
+
+    async def main():
+        leader = await (await start_cluster(first.app, replay=False)).leader()
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(0.0015):
+                await leader.call(first.Shop.add, "tea", 1)
+        assert await leader.call(first.Shop.add, "tea", 1) == 2
+
+    run(main())
+
+
+@pytest.mark.slow
+def test_transaction_that_its_caller_has_timed_out_can_still_commit():
+    sales = Table("sales/", int)
+
+    async def sell(tx):
+        tx.set(sales, "tea", 1)
+
+    async def main():
+        node = await (await start_cluster(Service(), replay=False)).leader()
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(node.transact(sell), 0.001)
+        await asyncio.sleep(1)
+        return await node.table(sales).get("tea")
+
+    assert run(main()) == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("is_idempotent", "sold"), [(True, 1), (False, 2)])
+def test_route_that_answers_that_nothing_may_still_happen_can_be_retried_only_if_it_is_idempotent(is_idempotent, sold):
+    pytest.importorskip("fastapi")
+    data, ids = load(code_of(FASTAPI, "data.py")), count()
+    web = load(code_of(FASTAPI, "shop.py"), ("from data import Order, place\n", ""), Order=data.Order, place=data.place)
+
+    async def two_orders():
+        order_id = "a" if is_idempotent else str(next(ids))
+        await web.order(order_id, "tea")
+        await asyncio.sleep(10)
+        await web.order(f"{order_id}-gift", "cup")
+
+    async def main():
+        nodes = await start_cluster(web.app, replay=False)
+        request = asyncio.create_task(nodes[1].run(two_orders()))
+        await asyncio.sleep(1)
+        nodes.partition([1])
+        with pytest.raises(NotServedError) as raised:
+            await request
+        assert json.loads((await web.unavailable(None, raised.value)).body) == {"may_still_happen": False}
+        await nodes[2].run(two_orders())
+        assert (await nodes[2].table(data.products).get("tea")).sold == sold
 
     run(main())

@@ -1,0 +1,286 @@
+"""Runs the advice on changing a service's commands and their types through a restart or a rolling deploy.
+
+A test takes the printed code where there is some. Where the advice is prose, a variant that ignores it shows the harm.
+"""
+
+import asyncio
+from contextlib import suppress
+from enum import Enum
+
+import pytest
+from msgspec import defstruct
+from printed_code import shop
+from record_kinds import array_like, by_name, named_tuple
+from service_steps import deploy, only_node
+
+from pyraft.host import NewerVersionError
+from pyraft.service import CommandError, NotServedError, Service, State, command, query
+from rafttest.service import run, start_cluster
+
+pytestmark = pytest.mark.slow
+
+
+# -- the code that a replay uses
+
+
+ONE_CUP = "msgspec.field(default_factory=lambda: {'cup': 1})"
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "outcome"),
+    [
+        pytest.param("(State):\n", "(State):\n    notes: str = ''\n", {"tea": 100}, id="a new field"),
+        pytest.param("    @migration(2)\n", "", {}, id="a deleted migration"),
+        pytest.param("stock, 100", "stock, 120", {"tea": 120}, id="a constant"),
+        pytest.param("{}\n    prices", f"{ONE_CUP}\n    prices", {"cup": 100, "tea": 100}, id="a default"),
+        pytest.param("(raises=KeyError)", "", KeyError, id="raises"),
+        pytest.param("    @command(raises=KeyError)\n", "", NewerVersionError, id="a deleted command"),
+        pytest.param("count: int", "count: bool", NewerVersionError, id="a type"),
+    ],
+)
+def test_restart_keeps_the_prices_only_if_nothing_that_the_replay_uses_has_changed(old, new, outcome):
+    first, second, third = shop(1), shop(2), shop(2, (old, new))
+
+    async def main():
+        nodes = await start_cluster(first.app, size=1, replay=False)
+        await nodes[1].call(first.Shop.add, "tea", 3)
+        with pytest.raises(KeyError):
+            await nodes[1].call(first.Shop.remove, "coffee")
+        await deploy(nodes, second.app)
+        await nodes[1].upgrade()
+        assert await nodes[1].call(second.Shop.price_list) == {"tea": 100}
+        try:
+            await deploy(nodes, third.app)
+        except (KeyError, NewerVersionError) as error:
+            return type(error)
+        return await nodes[1].call(third.Shop.price_list)
+
+    assert run(main()) == outcome
+
+
+def test_migration_that_is_added_to_an_active_version_runs_only_on_nodes_without_a_snapshot():
+    first, second, third = shop(1), shop(2, ("    @migration(2)\n", "")), shop(2)
+
+    async def main():
+        nodes = await start_cluster(first.app, size=2, replay=False)
+        await nodes[1].call(first.Shop.add, "tea", 3)
+        await deploy(nodes, second.app)
+        await nodes[1].upgrade()
+        await nodes[1].run(nodes[1].node.group.snapshot())
+        await deploy(nodes, third.app)
+        assert [node.state(third.Shop).prices for node in nodes] == [{}, {"tea": 100}]
+        for node in nodes:
+            node.kill()
+
+    run(main())
+
+
+UNDECLARED = ("(raises=KeyError)", "")
+
+
+NEW_COMMAND = """    @command(since=2, raises=KeyError)
+    def take(self, item: str) -> int:
+        return self.stock.pop(item)
+
+    @query
+"""
+
+
+@pytest.mark.parametrize(
+    ("edits", "stopped"),
+    [
+        ([UNDECLARED, ("    @query\n", NEW_COMMAND)], []),
+        ([], [2, 3]),
+        ([UNDECLARED, ("pop(item", "pop(item, 0")], [2, 3]),
+    ],
+    ids=["a new command", "declared in place", "corrected in place"],
+)
+def test_call_that_fails_during_a_rolling_deploy_stops_the_old_nodes_if_the_command_has_changed(edits, stopped):
+    old, new = shop(1, UNDECLARED), shop(1, *edits)
+
+    async def main():
+        nodes = await start_cluster(old.app, replay=False)
+        await deploy([nodes[1]], new.app)
+        with suppress(KeyError, CommandError, NotServedError):
+            await nodes[1].call(new.Shop.remove, "coffee")
+        await asyncio.sleep(20)
+        assert [node.id for node in nodes if node.failure] == stopped
+        for node in nodes:
+            node.kill()
+
+    run(main())
+
+
+# -- types
+
+
+def till(kind):
+    class Till(State):
+        lines: list[kind] = []  # noqa: RUF012
+
+        @command
+        def add(self, line: kind) -> None:
+            self.lines.append(line)
+
+        @query
+        def total(self) -> int:
+            return sum(line.cents for line in self.lines)
+
+    return Till
+
+
+@pytest.mark.parametrize("has_snapshot", [False, True], ids=["from the log", "from a snapshot"])
+@pytest.mark.parametrize(("kind", "total"), [(by_name, 250), (array_like, 7), (named_tuple, 7)])
+def test_restart_swaps_the_values_of_reordered_fields_unless_they_are_stored_by_name(kind, total, has_snapshot):
+    line = kind("sold cents")
+    old, new = till(line), till(kind("cents sold"))
+
+    async def main():
+        node = await only_node(old)
+        await node.call(old.add, line(sold=7, cents=250))
+        if has_snapshot:
+            await node.run(node.node.group.snapshot())
+        await node.stop()
+        await node.restart(Service(new))
+        return await node.call(new.total)
+
+    assert run(main()) == total
+
+
+def numbers(kind):
+    class Numbers(State):
+        numbers: list[kind] = []  # noqa: RUF012
+
+        @command
+        def add(self, number: kind) -> None:
+            self.numbers.append(number)
+
+        @query
+        def last(self) -> kind:
+            return self.numbers[-1]
+
+    return Numbers
+
+
+@pytest.mark.parametrize("has_snapshot", [False, True], ids=["from the log", "from a snapshot"])
+@pytest.mark.parametrize(("kind", "number"), [(int, 2**60 + 1), (float, 2**60)])
+def test_restart_silently_converts_a_value_that_fits_the_new_type_of_its_field(kind, number, has_snapshot):
+    old, new = numbers(int), numbers(kind)
+
+    async def main():
+        node = await only_node(old)
+        await node.call(old.add, 2**60 + 1)
+        if has_snapshot:
+            await node.run(node.node.group.snapshot())
+        await node.restart(Service(new))
+        return await node.call(new.last)
+
+    assert run(main()) == number
+
+
+def sizes(names):
+    return Enum("Size", names)  # numbered as by auto()
+
+
+def box(names):
+    return defstruct("Box", [(name, int, 0) for name in names.split()], array_like=True)
+
+
+def journal(kind, describe):
+    class Journal(State):
+        lines: list[str] = []  # noqa: RUF012
+
+        @command
+        def add(self, value: kind) -> list[str]:
+            self.lines.append(describe(value))
+            return self.lines
+
+        @query
+        def read(self) -> list[str]:
+            return self.lines
+
+    return Journal
+
+
+SIZE, BOX = sizes("small large"), box("width height")
+
+
+@pytest.mark.parametrize(
+    ("old", "value", "describe", "right", "wrong"),
+    [
+        (SIZE, SIZE.large, lambda size: size.name, sizes("small large medium"), sizes("small medium large")),
+        (BOX, BOX(1, 2), lambda box: str(box.height), box("width height depth"), box("width depth height")),
+        (float, 1, str, float | None, float | int),
+    ],
+    ids=["enum value", "field", "member of a union"],
+)
+def test_restart_keeps_earlier_calls_only_if_an_addition_keeps_their_meaning(old, value, describe, right, wrong):
+    async def survives(new):
+        before, after = journal(old, describe), journal(new, describe)
+        node = await only_node(before)
+        acknowledged = await node.call(before.add, value)
+        await node.restart(Service(after))
+        return await node.call(after.read) == acknowledged
+
+    assert run(survives(right))
+    assert not run(survives(wrong))
+
+
+# -- a command that fails
+
+
+def ledger(ignores):
+    class Ledger(State):
+        shares: list[int] = []  # noqa: RUF012
+
+        @command
+        def split(self, cents: int, people: int) -> list[int]:
+            if not ignores(cents, people):
+                self.shares.append(cents // people)
+            return self.shares
+
+    return Ledger
+
+
+@pytest.mark.parametrize(
+    ("ignores", "kept"),
+    [(lambda _, people: people == 0, [-2, 3]), (lambda *numbers: min(numbers) <= 0, [3])],
+    ids=["only the calls that fail", "also a call that has succeeded"],
+)
+def test_correction_after_a_voter_is_lost_keeps_earlier_calls_only_if_it_keeps_their_effect(ignores, kept):
+    faulty, corrected = ledger(lambda *_: False), ledger(ignores)
+
+    async def main():
+        nodes = await start_cluster(Service(faulty), replay=False)
+        leader, (follower, lost) = await nodes.leader(), await nodes.followers()
+        await leader.call(faulty.split, -4, 2)
+        lost.kill()
+        with pytest.raises(NotServedError):
+            await leader.call(faulty.split, 1, 0)
+        for node in (follower, leader):
+            await node.restart(Service(corrected))
+        return await nodes.client(Service(corrected)).call(corrected.split, 3, 1)
+
+    assert run(main()) == kept
+
+
+def test_call_that_succeeded_on_another_member_survives_only_with_the_code_of_that_member():
+    def fail_if_negative(cents, _):
+        if cents < 0:
+            raise KeyError(cents)
+
+    right, faulty = ledger(lambda *_: False), ledger(fail_if_negative)
+
+    async def main(corrected):
+        nodes = await start_cluster(Service(right), replay=False)
+        leader, (follower, _) = await nodes.leader(), await nodes.followers()
+        await follower.restart(Service(faulty))
+        await follower.call(faulty.split, 0, 1)
+        await leader.call(right.split, -4, 2)
+        await nodes.until(lambda: follower.failure is not None)
+        await follower.restart(Service(corrected))
+        return await follower.call(corrected.split, 3, 1)
+
+    assert run(main(right)) == [0, -2, 3]
+    with pytest.raises(AssertionError, match="have different states"):
+        run(main(ledger(lambda cents, _: cents < 0)))
