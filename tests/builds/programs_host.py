@@ -196,6 +196,12 @@ async def ask_a_group(trial):
     return await pair.finish(version, trial.call(group.supported, "feature"), trial.call(group.why_unfit, 2))
 
 
+async def probe_a_group(trial):
+    pair = await start_pair()
+    await pair.group.read()
+    return await pair.finish(await trial.call(pair.group.probe, without=[2]))
+
+
 async def change_the_members(trial):
     pair = await start_pair()
     await pair.group.change(priorities={1: 1})
@@ -260,6 +266,7 @@ PROGRAMS = (
     propose,
     begin_requests,
     ask_a_group,
+    probe_a_group,
     change_the_members,
     move_the_leadership,
     save_the_state,
