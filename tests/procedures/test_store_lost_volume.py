@@ -19,7 +19,8 @@ def write_some(writer):
         blocking_until(lambda: len(writer.keys) >= goal, seconds=SECONDS)
 
 
-def test_new_deployment_has_only_the_writes_from_before_the_backup(tmp_path):
+@pytest.mark.parametrize("stops_clients", [True, False])
+def test_new_deployment_has_every_write_only_if_the_clients_stop_before_the_backup(tmp_path, stops_clients):
     start, *_ = blocks_of(PAGE, "sh")
     backup, restore = code_of("docs/raftexample.md", "Back up and restore").strip().rsplit("\n", 1)
     with closing(Terminal(tmp_path, Random(0))) as terminal:
@@ -29,9 +30,11 @@ def test_new_deployment_has_only_the_writes_from_before_the_backup(tmp_path):
         write_some(writer)
         terminal.type(backup)
         before = list(writer.keys)
-        write_some(writer)  # A client that was not stopped.
+        if not stops_clients:
+            write_some(writer)
 
         peers, clients = free_ports(2)
         terminal.type(f"raftexample serve --id=1 --cluster http://127.0.0.1:{peers} --data-dir new --port {clients} &")
         terminal.type(f"export RAFTEXAMPLE_ENDPOINTS=http://127.0.0.1:{clients}\n{restore}")
         assert present(clients, writer.keys) == before
+        assert (before == writer.keys) == stops_clients

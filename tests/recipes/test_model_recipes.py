@@ -282,17 +282,35 @@ def test_version_that_can_read_a_widened_field_still_rounds_it_when_it_writes_th
     assert run(main()) == 1
 
 
-class Route(Struct):
-    stops: set[int]
+@pytest.mark.parametrize(
+    ("writers", "field", "is_kept"),
+    [([0, 1, 0, "backfill", 3, 1, 4, 3], "route", True), ([0, "list", 0], "stops", False)],
+    ids=["the four steps", "changed in place"],
+)
+def test_set_that_becomes_a_list_keeps_repeated_items_only_if_its_field_is_replaced(writers, field, is_kept):
+    """A writer is the step whose version adds a stop. The first version without a set repeats stop 0."""
+    old, new = ("stops", set[int] | None, None), ("route", list[int] | None, None)
+    fields = {0: [old], 1: [old, new], 3: [old, new], 4: [new], "list": [("stops", list[int] | None, None)]}
+    tables = {step: Table("tours/", make_dataclass("Tour", some), strict=True) for step, some in fields.items()}
 
+    async def add(tx, step, stops):
+        tour = await tx.get(tables[step], "tea", default=tables[step].type())
+        stops = [*((tour.route if step in (3, 4) else tour.stops) or ()), *stops]
+        for one in fields[step]:
+            setattr(tour, one[0], set(stops) if one is old else stops)
+        tx.set(tables[step], "tea", tour)
 
-def test_version_with_a_set_drops_the_repeated_items_of_a_field_that_has_become_a_list():
-    table = Table("shop/", Route, strict=True)
+    async def scenario(node):
+        added = []
+        for number, step in enumerate(writers):
+            stops = [] if step == "backfill" else [0 if step in (4, "list") else number]
+            await node.transact(add, 1 if step == "backfill" else step, stops)
+            added += stops
+        return sorted(added), sorted((await node.kv.get("tours/tea"))[field])
 
-    async def rewrite(tx):
-        tx.set(table, "tea", await tx.get(table, "tea"))
-
-    assert sorted(stored_after(rewrite, {"stops": [1, 3, 1]})["stops"]) == [1, 3]
+    added, stored = on_a_node(scenario)
+    assert stored == (added if is_kept else sorted({*added}))
+    assert added.count(0) == 2
 
 
 # -- added and removed fields
