@@ -87,6 +87,42 @@ def test_threaded_counter_keeps_the_increments_that_others_make_while_it_is_paus
     assert printed == [10, 20]
 
 
+@pytest.mark.parametrize(("drift", "overlaps"), [(0.1, False), (0.2, True)])
+def test_lock_gets_a_second_holder_only_if_the_clocks_are_more_than_10_percent_off(drift, overlaps):
+    """The worst case: the holder's clock is slow, and the leader's is fast. A long `ttl` hides the delay of expiry."""
+    app, events = Service(), []
+
+    async def first():
+        async with app.lock("import", ttl=60):
+            events.append("first begins")
+            try:
+                await asyncio.Event().wait()
+            finally:
+                events.append("first ends")
+
+    async def second():
+        async with app.lock("import"):
+            events.append("second begins")
+
+    async def main():
+        nodes = await start_cluster(app, replay=False)
+        for node in nodes:
+            node.clock_rate = 1 + drift
+            await node.restart()
+        leader, (holder, _) = await nodes.leader(), await nodes.followers()
+        holder.clock_rate = 1 - drift
+        await holder.restart()
+        holding = asyncio.create_task(holder.run(first()))
+        await nodes.until(lambda: events)
+        nodes.partition([holder])
+        await leader.run(second())
+        with pytest.raises(LockLostError):
+            await holding
+
+    run(main())
+    assert events[1:] == (["second begins", "first ends"] if overlaps else ["first ends", "second begins"])
+
+
 # -- fences
 
 

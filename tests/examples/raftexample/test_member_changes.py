@@ -52,7 +52,7 @@ def test_change_goes_on_after_its_request_got_unknown_outcome(tmp_path):
             status, body, _ = await ask("POST", "/-/members", json.dumps({"id": 2, "url": second}).encode())
             assert (status, json.loads(body)["code"]) == (503, "unknown_outcome")
             await asyncio.sleep(20)
-            assert group.members.voters == {1}
+            assert (group.members.voters, group.members.goal is None) == ({1}, False)
             async with start(tmp_path, 2, "--join", first, "--listen", second):
                 await until(lambda: group.members.voters == {1, 2})
 
