@@ -33,8 +33,9 @@ LAWS: Final[Mapping[str, str]] = {
     "H17": "Nothing uses the state machine of a closed group.",
     "H18": "After `close`, a host leaves no task, thread, lock or open port behind, and uses no files.",
     "H19": "Calls to `leader_started` and `leader_stopped` alternate, and a stopped group never acts as the leader.",
-    "H23": "If `status --check` passes, every group with three or more voters keeps serving when any one node is "
-    "stopped.",
+    "H23": "If `status --check` passes without its probe after the faults have ended, every group with three or more "
+    "voters keeps serving when one voter is killed. Beside silently cut links, `Group.probe` passes only if, without "
+    "any one voter, another still reaches a quorum.",
     "H24": "`status --check` passes for healthy groups of any size.",
     "H25": "Logs, snapshots, sessions and queues stay within their configured limits, even across restarts and on "
     "idle nodes.",

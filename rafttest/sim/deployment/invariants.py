@@ -24,8 +24,8 @@ LAWS: Final = {
     "T8": "No fencing token is issued twice.",
     "T9": "While `status --check` passes, every member is running and ready, every listed replica that is running is "
     "a voter, and every voter is listed.",
-    "T10": "While `status --check` passes, it is safe to stop any learner, or any one voter if there are at least "
-    "three.",
+    "T10": "If `status --check` passes without its probe while there are no faults, the other members keep serving "
+    "when a learner is killed, or one of three or more voters.",
     "T11": "While the operator follows the manual, the member with the newest volume at an address is never replaced.",
     "T12": "While a quorum of replicas with the right state is running, at least one of them is ready. They have 15 s "
     "after the last fault or restart. This holds during a deploy, and beside a replica whose state is wrong.",
