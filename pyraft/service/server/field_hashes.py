@@ -9,12 +9,14 @@ from __future__ import annotations
 import re
 from collections import defaultdict, deque
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from enum import Enum
 from hashlib import blake2b
 from itertools import chain, islice
 from operator import attrgetter
 from typing import Any, Final
 
+from msgspec import Struct
 from msgspec.msgpack import encode
 
 from pyraft.service.encoding.fingerprint import with_whole_numbers
@@ -24,19 +26,23 @@ _COLUMNS: Final = 500
 _VALUES: Final = 2048
 _LENGTH: Final = 256
 """The outermost `_COLUMNS` columns are hashed, of each the last `_VALUES` values, and of a string the last `_LENGTH`
-characters. That bounds the time on the event loop, even for a cyclic state. It can only hide a change.
+characters. That bounds the time of a start or a stop, even for a cyclic state. It can only hide a change.
 """
+
+_KINDS: Final = {dict: (dict,), list: (list, tuple), set: (set, frozenset), bytes: (bytes, bytearray)}
 
 _Column = tuple[str, list[Any]]
 """A path, such as `.orders[].cents`, and the values there."""
 
 
 def field_hashes(state: object) -> dict[str, str]:
-    """Return hashes by a name that begins with the path. Raises the errors of encoding."""
+    """Return hashes by a name that begins with the path."""
     hashes = {}
     columns: deque[_Column] = deque([("", [state])])
     for _ in range(_COLUMNS):
-        if columns:
+        if not columns:
+            break
+        with suppress(Exception):  # A value that cannot be encoded hides only its column. The next snapshot reports it.
             for name, value in _describe(*columns.popleft(), inner=columns):
                 hashes[name] = blake2b(encode(value, enc_hook=lambda _: None), digest_size=8).hexdigest()
     return hashes
@@ -51,26 +57,46 @@ def changed_paths(before: dict[str, str], now: dict[str, str]) -> list[str]:
 def _describe(path: str, values: list[Any], inner: deque[_Column]) -> Iterator[tuple[str, object]]:
     """Yield what to hash of one column, by name, and append the columns within it to `inner`."""
     values, kinds = with_whole_numbers(values)
+    classes = set(kinds)
+    kind_by_class = {cls: _kind_of(cls, classes) for cls in classes}
+    kinds = [kind_by_class[cls] for cls in kinds]
     numbers = {kind: number for number, kind in enumerate(dict.fromkeys(kinds))}
-    yield f"{path} kinds", list(map(numbers.get, kinds))
+    # Without the second list, a record or a container that has become None would share no other name with before.
+    is_plain = [fields_of(kind) is None and kind not in (dict, list, set) for kind in numbers]
+    yield f"{path} kinds", (list(map(numbers.get, kinds)), is_plain)
     for kind, number in numbers.items():
-        some: list[Any] = [one for one in values if type(one) is kind]
+        some = [one for one, its in zip(values, kinds, strict=True) if its is kind]
         place = f"{path}#{number}"
+        if (tag := _tag_of(kind)) is not None:
+            yield f"{place} tag", tag
         if (fields := fields_of(kind)) is not None:
             inner.extend((f"{place}.{one.names[0]}", list(map(attrgetter(one.attribute), some))) for one in fields)
-        elif issubclass(kind, dict | list | tuple | set | frozenset):
+        elif kind in (dict, list, set):
             yield f"{place} lengths", list(map(len, some))
-            if issubclass(kind, dict):
+            if kind is dict:
                 inner.extend([(f"{place}.keys()", _last(some)), (f"{place}[]", _last(map(dict.values, some)))])
-            elif issubclass(kind, list | tuple):  # the order of a set differs between processes
+            elif kind is list:  # the order of a set differs between processes
                 inner.append((f"{place}[]", _last(some)))
         else:
-            yield f"{place} values", [one[-_LENGTH:] for one in some] if issubclass(kind, str | bytes) else some
+            yield f"{place} values", [one[-_LENGTH:] for one in some] if kind in (str, bytes) else some
             if issubclass(kind, Enum):
                 positions = defaultdict(list)
                 for position, member in enumerate(some):
                     positions[member].append(position)
                 yield from ((f"{place} is {name}", positions[member]) for name, member in kind.__members__.items())
+
+
+def _kind_of(cls: type, classes: set[type]) -> type:
+    """Return the class under which `cls` is hashed in a column of `classes`, and that a snapshot may turn it into."""
+    if _tag_of(cls) is None:
+        cls = next(base for base in reversed(cls.__mro__) if base in classes)
+    if fields_of(cls) is not None or issubclass(cls, Enum):
+        return cls
+    return next((kind for kind, similar in _KINDS.items() if issubclass(cls, similar)), cls)
+
+
+def _tag_of(cls: type) -> object:
+    return cls.__struct_config__.tag if issubclass(cls, Struct) else None
 
 
 def _last(containers: Iterable[Any]) -> list[Any]:
