@@ -28,6 +28,8 @@ _LENGTH: Final = 256
 """The outermost `_COLUMNS` columns are hashed, of each the last `_VALUES` values, and of a string the last `_LENGTH`
 characters. That bounds the time of a start or a stop, even for a cyclic state. It can only hide a change.
 """
+_HASHES: Final = 5000
+"""No further column is begun beyond this number of hashes, which only enums reach: each member has one."""
 
 _KINDS: Final = {dict: (dict,), list: (list, tuple), set: (set, frozenset), bytes: (bytes, bytearray)}
 
@@ -40,7 +42,7 @@ def field_hashes(state: object) -> dict[str, str]:
     hashes = {}
     columns: deque[_Column] = deque([("", [state])])
     for _ in range(_COLUMNS):
-        if not columns:
+        if not columns or len(hashes) > _HASHES:
             break
         with suppress(Exception):  # A value that cannot be encoded hides only its column. The next snapshot reports it.
             for name, value in _describe(*columns.popleft(), inner=columns):
