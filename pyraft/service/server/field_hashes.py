@@ -39,7 +39,7 @@ _Column = tuple[str, list[Any]]
 
 def field_hashes(state: object) -> dict[str, str]:
     """Return hashes by a name that begins with the path."""
-    hashes = {}
+    hashes: dict[str, str] = {}
     columns: deque[_Column] = deque([("", [state])])
     for _ in range(_COLUMNS):
         if not columns or len(hashes) > _HASHES:
