@@ -33,7 +33,7 @@ def test_delayed_membership_change_does_not_undo_a_later_change() -> None:
             async def refresh() -> ClusterMap:
                 return ClusterMap(number, groups={1: wanted})
 
-            routes: Any = SimpleNamespace(change=change, refresh=refresh)
+            routes: Any = SimpleNamespace(change=change, refresh=refresh, map=ClusterMap(0))
             agent: Any = Agent(node, node, routes, GroupOptions())
             return asyncio.create_task(agent._change(1, wanted, node.group, cluster.urls))
 
