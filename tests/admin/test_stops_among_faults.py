@@ -15,22 +15,27 @@ from pyraft.host import ChangeRefusedError, NotServedError
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize("seed", [1, 2, 5, 6, 8, 18])
-def test_group_serves_after_the_stop_that_a_check_allowed(seed):
-    async def scenario():
+def test_group_serves_after_the_stop_that_a_check_allowed():
+    served = []
+
+    async def scenario(seed):
         random = Random(f"check {seed}")
         cluster, faults = await troubled(random)
         asked = random.choice(awake(cluster))
         if not (await admin_of(cluster.hosts, [asked]).status(probe=True)).problems:
             await cluster.crash(random.choice(awake(cluster)))
-            assert await serves(cluster), faults
+            assert await serves(cluster), (seed, faults)
+            served.append(seed)
 
-    simulate(scenario())
+    for seed in (1, 2, 5, 6, 8, 18):
+        simulate(scenario(seed))
+    assert served, "no check has passed"
 
 
-@pytest.mark.parametrize("seed", [0, 1, 2, 143, 147])
-def test_group_serves_after_a_removal_that_was_accepted(seed):
-    async def scenario():
+def test_group_serves_after_a_removal_that_was_accepted():
+    served = []
+
+    async def scenario(seed):
         random = Random(f"removal {seed}")
         cluster, faults = await troubled(random)
         group = cluster.nodes[random.choice(awake(cluster))].group
@@ -39,6 +44,9 @@ def test_group_serves_after_a_removal_that_was_accepted(seed):
         except (ChangeRefusedError, NotServedError):
             return
         await asyncio.sleep(15)
-        assert await serves(cluster), faults
+        assert await serves(cluster), (seed, faults)
+        served.append(seed)
 
-    simulate(scenario())
+    for seed in (0, 1, 2, 143, 147):
+        simulate(scenario(seed))
+    assert served, "no removal was accepted"
