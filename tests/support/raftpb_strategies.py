@@ -16,7 +16,6 @@ from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from google.protobuf.internal import api_implementation
 from google.protobuf.message import DecodeError as PbDecodeError
 from google.protobuf.message import Message as PbMessage
-from hypothesis import settings
 from hypothesis import strategies as st
 
 from raftpb import codec, raft_pb2
@@ -25,10 +24,6 @@ from raftpb.enums import ConfChangeTransition, ConfChangeType, EntryType, Messag
 from raftpb.errors import DecodeError
 from raftpb.integers import MAX_INTEGER
 from raftpb.message import ConfState, Entry, HardState, Message, Snapshot, SnapshotMetadata
-
-# A busy machine is slow now and then; nothing that uses these strategies is about time.
-settings.register_profile("patient", deadline=None)
-settings.load_profile("patient")
 
 _EDGES: Final = sorted({edge for bits in range(7, 64, 7) for edge in (2**bits - 1, 2**bits, 2**bits + 1)})
 _TOO_LARGE: Final = [2**63, 2**63 + 1, 2**64 - 1]
