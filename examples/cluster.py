@@ -9,8 +9,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from pyraft import ConfChangeError, Config, MemoryStorage, NullLogger, Peer, RawNode, StepError
-from raftpb import EntryType, decode_change, decode_message, encode_message
-from raftpb.message import Entry
+from raftpb import Entry, EntryType, decode_change, decode_message, encode_message
 
 Apply = Callable[[int, Entry], None]
 """A callback that receives the node ID and each committed application entry, in order."""

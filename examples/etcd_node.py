@@ -9,8 +9,7 @@ from contextlib import suppress
 
 from pyraft import ConfChangeError, Config, MemoryStorage, NullLogger, Peer, Ready, StepError
 from pyraft.aio import NodeStoppedError, start_node
-from raftpb import EntryType, decode_change, decode_message, encode_message
-from raftpb.message import Entry, Message, Snapshot
+from raftpb import Entry, EntryType, Message, Snapshot, decode_change, decode_message, encode_message
 
 TICK_SECONDS = 0.01
 WORDS = ("one", "two", "three")

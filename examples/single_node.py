@@ -6,8 +6,7 @@ python -m examples.single_node
 from collections import deque
 
 from pyraft import ConfChangeError, Config, MemoryStorage, Peer, RawNode
-from raftpb import EntryType, decode_change
-from raftpb.message import ConfState, Entry, Message
+from raftpb import ConfState, Entry, EntryType, Message, decode_change
 
 
 class Loop:

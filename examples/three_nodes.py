@@ -4,7 +4,7 @@ python -m examples.three_nodes
 """
 
 from examples.cluster import Cluster
-from raftpb.message import Entry
+from raftpb import Entry
 
 
 def main() -> None:

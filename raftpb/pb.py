@@ -35,6 +35,8 @@ from raftpb.codec import (
 from raftpb.confchange import ConfChange, ConfChangeSingle, ConfChangeV2
 from raftpb.message import ConfState, Entry, HardState, Message, Snapshot, SnapshotMetadata
 
+__all__ = ["from_pb", "to_pb"]
+
 AnyValue: TypeAlias = (
     Message | Entry | Snapshot | SnapshotMetadata | ConfState | HardState | ConfChange | ConfChangeSingle | ConfChangeV2
 )

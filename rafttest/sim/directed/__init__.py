@@ -1,1 +1,1 @@
-"""Directed schedules: a cluster of cores that does only what a test says. `schedule` and `mailbox` are for users."""
+"""Directed schedules: a cluster of cores that does only what a test says."""
