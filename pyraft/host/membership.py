@@ -49,9 +49,7 @@ class Goal:
     patience: int = 0
     """The timeout in ticks for learners to catch up, after which the leader abandons the goal; 0 means no limit."""
     priorities: Mapping[int, int] | None = None
-    """All nonzero leader priorities, or None if they do not change. They take effect as soon as the goal is set.
-    Release 0.2 refuses a goal that has them.
-    """
+    """All nonzero leader priorities, or None if they do not change. They take effect as soon as the goal is set."""
 
     def encode(self) -> bytes:
         """Serialize the goal as JSON."""
@@ -103,7 +101,7 @@ class Members:
     priorities: Mapping[int, int] = field(default_factory=dict)
     """The nonzero leader priorities, by id. Among the up-to-date voters, one with the highest priority leads."""
     has_priorities: bool = False
-    """True once priorities have ever been set; nodes of release 0.2 then cannot be members."""
+    """True once priorities have ever been set. Only then does the encoding have them."""
 
     # -- queries
 

@@ -23,8 +23,6 @@ from pyraft.host import (
     cluster_id,
     serve_clients,
 )
-from pyraft.host.identity import group_number
-from raftpb import Message, MessageType
 
 FOUNDERS = {1: "10.0.0.1:7001", 2: "10.0.0.1:7002"}
 CLIENT_PORT = "10.0.0.1:8001"
@@ -129,18 +127,6 @@ async def ask_a_host(trial):
     trial.call(host.watch_joiners, print)
     address = trial.call(host.addresses_of, 2).address
     return await pair.finish(address, trial.call(host.release_of, 2) != "", trial.call(host.founding_of, "g") != 0)
-
-
-async def use_the_released_names_of_the_network(trial):
-    pair = await start_pair()
-    host, number = pair.host, group_number("g")
-    trial.call(host.set_peer, number, 3, ELSEWHERE)
-    trial.call(host.forget_peer, number, 3)
-    trial.call(host.wake_group, number)
-    trial.call(host.announce, number, dict(trial.call(host.announced, number, 1)))
-    trial.call(host.send_digest, number, frozenset({2}), 1000, b"digest")
-    trial.call(host.send, number, Message(MessageType.MsgHeartbeat, 2, 1, pair.group.term))
-    return await pair.finish()
 
 
 async def drain_a_host(trial):
@@ -260,7 +246,6 @@ PROGRAMS = (
     open_a_host,
     open_a_group,
     ask_a_host,
-    use_the_released_names_of_the_network,
     drain_a_host,
     end_groups,
     propose,

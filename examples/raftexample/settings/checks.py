@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from pathlib import Path
 
 from pyraft.admin import is_loopback, join_address
@@ -24,11 +23,8 @@ def join_by_cluster(settings: Settings) -> Settings:
     settings.advertise = settings.advertise or cluster[settings.id]
     settings.cluster = {}
     if not settings.go_compat:
-        logging.getLogger("raftexample").warning(
-            "--cluster LIST --join is deprecated without --go-compat: use --join %s --advertise %s",
-            ",".join(settings.join),
-            settings.advertise,
-        )
+        instead = f"--join {','.join(settings.join)} --advertise {settings.advertise}"
+        raise ValueError(f"--cluster LIST --join needs --go-compat: use {instead}")
     return settings
 
 

@@ -418,7 +418,7 @@ class ClusterShardGroupChangeResp(_message.Message):
     def shard_groups(self) -> _containers.RepeatedCompositeFieldContainer[Global___ShardGroup]: ...
     @_builtins.property
     def meta_group(self) -> Global___ShardGroup:
-        """absent while a member runs an earlier release"""
+        """absent until the map lists the meta group's members"""
 
     def __init__(
         self,

@@ -283,7 +283,7 @@ class Connection(asyncio.Protocol):
     def _note_progress(self) -> None:
         """Treat progress on the send backlog as a sign that the peer is alive.
 
-        Nodes of release 0.2 and clients up to 0.4 send no keepalive while they receive a long frame over a slow link.
+        Clients up to release 0.4, which cannot be refused, send no keepalive while they receive a long frame.
         """
         backlog = self._unsent()
         if self._is_tls and self._transport is not None:

@@ -22,12 +22,15 @@ THREE = "http://127.0.0.1:1,http://127.0.0.1:2,http://127.0.0.1:3"
         f"-id 3 -cluster {THREE} -port 7 -join=true",
     ],
 )
-@pytest.mark.parametrize("more", [[], ["--go-compat"]])
-def test_bare_join_flag_takes_its_addresses_from_the_cluster_flag(line, more, caplog):
-    settings = parse([*line.split(), *more], {})
+def test_bare_join_flag_needs_go_compat_and_takes_its_addresses_from_the_cluster_flag(line, capsys):
+    settings = parse([*line.split(), "--go-compat"], {})
     assert (settings.id, settings.port, settings.cluster) == (3, 7, {})
     assert (settings.advertise, settings.join) == ("127.0.0.1:3", ["127.0.0.1:1", "127.0.0.1:2"])
-    assert ("deprecated" in caplog.text) == (not more)
+    with pytest.raises(SystemExit, match="2"):
+        parse(line.split(), {})
+    way_out = capsys.readouterr().err.partition("needs --go-compat: use ")[2]
+    advised = parse(["--id", "3", *way_out.split()], {})
+    assert (advised.advertise, advised.join) == (settings.advertise, settings.join)
 
 
 def test_with_join_set_to_false_the_cluster_flag_lists_the_initial_members():
