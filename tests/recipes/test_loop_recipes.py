@@ -278,7 +278,7 @@ def test_group_splits_if_membership_changes_are_applied_after_advance(applies_fi
 
 @pytest.mark.parametrize("keeps_the_option", [False, True])
 def test_group_splits_if_conf_state_is_still_passed_once_the_snapshot_has_members(keeps_the_option):
-    """upgrading.md, "From 0.10". The first snapshots lack their members, and the group then grows."""
+    """The first snapshots lack their members, and the group then grows."""
     group = Group()
 
     def restart(id):
