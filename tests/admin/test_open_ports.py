@@ -13,9 +13,7 @@ from waiting import until
 
 from pyraft.admin import serve_admin
 from pyraft.admin.directory import admin_urls
-from pyraft.admin.report import print_status
 from pyraft.admin.state import NodeState, OpenPort, describe
-from pyraft.admin.status import summarize
 from pyraft.host import Host, HostOptions, serve_clients
 from pyraft.host.base.system import System
 from pyraft.processes import free_ports
@@ -109,13 +107,10 @@ def test_status_lists_a_non_loopback_admin_port_without_tls_as_unprotected():
     asyncio.run(scenario())
 
 
-def test_status_shows_open_ports_as_unknown_for_a_node_that_does_not_report_them(capsys):
+def test_status_without_problems_and_open_ports_is_not_taken_for_a_healthy_one():
     said = b'{"cluster":"c","id":1,"address":"node.example:1","release":"0.1.0","peers":{},"groups":[]}'
-    status = summarize({"http://node.example:2": msgspec.json.decode(said, type=NodeState)}, [1], {})
-    assert status.nodes[0].open_ports is None
-    assert not status.problems
-    print_status(status, is_json=False, lists_all=False)
-    assert "unknown: node 1 has not said" in capsys.readouterr().out
+    with pytest.raises(msgspec.ValidationError, match="missing required field"):
+        msgspec.json.decode(said, type=NodeState)
 
 
 @pytest.mark.slow

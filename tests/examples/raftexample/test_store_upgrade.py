@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import random
 from contextlib import suppress
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -30,7 +29,7 @@ from examples.raftexample.store import (
     raise_format,
 )
 from examples.raftexample.store.commands import Outcome, Reply
-from pyraft.host import ChangeRefusedError, NewerVersionError, NotServedError, Request
+from pyraft.host import NewerVersionError, Request
 
 LIMITS = {3: 200_000, 4: 1_000_000}
 VERSIONS = f"""
@@ -43,7 +42,7 @@ def serve(arguments, serve=node.serve):
     formats.MAX_BYTES.update({LIMITS})
     formats.NEWEST = store.NEWEST_FORMAT = int(arguments[0])
     formats.VERSIONS = replace(formats.VERSIONS, newest=formats.NEWEST)
-    formats.FOUNDING = 3
+    formats.COMMON = 3
     return serve(arguments[1:])
 
 node.serve = serve
@@ -188,86 +187,38 @@ def test_a_new_store_gets_the_newest_format(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("format", [3, 4])
-def test_existing_empty_store_keeps_its_format_on_restart(
+@pytest.mark.parametrize("format", [3, 4, 5])
+def test_store_that_was_left_at_an_old_format_raises_it_and_keeps_its_keys(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, format: int
 ) -> None:
     async def scenario() -> None:
         with monkeypatch.context() as patch:
-            patch.setattr(formats, "FOUNDING", format)
-            patch.setattr(node, "is_first_leader", lambda _: False)
+            patch.setattr(formats, "COMMON", format)
             async with serving(tmp_path) as ask:
-                while ask.node.store.format != format:
-                    await asyncio.sleep(0.01)
+                assert (await ask("PUT", "/a", VALUE))[0] == 204
+                assert ask.node.store.format == format
         async with serving(tmp_path) as ask:
-            await asyncio.sleep(0.1)
-            assert (await ask("PUT", "/a", b""))[0] == 204
-            assert ask.node.store.format == formats.FOUNDING
+            assert (await ask("GET", "/a"))[:2] == (200, VALUE)
+            await until(lambda: ask.node.store.format == formats.COMMON)
 
     run(scenario())
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("third", ["late", "announces 5", "announces nothing", "late in an old store"])
-def test_store_format_is_raised_automatically_only_in_a_new_cluster_whose_members_all_support_it(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, third: str
-) -> None:
+def test_new_store_gets_the_common_format_although_an_initial_member_is_late(tmp_path: Path) -> None:
     ports = ClusterProcesses(tmp_path, 3)
-    urls = [one.peer_url for one in ports.nodes.values()]
-    nodes: dict[int, node.Node] = {}
-
-    async def start(id: int, store: Store | None = None) -> None:
-        arguments = ["--id", str(id), "--cluster", ",".join(urls), "--port", "0", "--tick-ms", "50"]
-        one = node.Node(parse([*arguments, "--data-dir", str(tmp_path / f"d{id}")]))
-        one.store = one.store if store is None else store
-        await one.start()
-        nodes[id] = one
-
-    async def write(id: int) -> None:
-        while True:
-            with suppress(NotServedError):
-                await nodes[id].group.propose(command(put(b"a", VALUE)))
-                return
-            await asyncio.sleep(0.05)
-
-    async def founders() -> None:
-        if third == "late in an old store":
-            with monkeypatch.context() as patch:
-                patch.setattr(formats, "FOUNDING", 3)
-                await asyncio.gather(start(1), start(2))
-                await write(1)
-            for one in nodes.values():
-                one._is_initial_member = False
-            await start(3)
-            await write(3)
-            while nodes[3].group.leader != 3:
-                with suppress(ChangeRefusedError, NotServedError):
-                    await nodes[3].group.transfer(3)
-                await asyncio.sleep(0.05)
-        else:
-            await asyncio.gather(start(1), start(2))
-            await write(1)
-            await write(1)
-            assert nodes[1].store.format == formats.FOUNDING
-        if third.startswith("announces"):
-            old = Store()
-            old.versions = replace(old.versions, **({"newest": 5} if "5" in third else {"name": "other"}))
-            await start(3, old)
-            await write(3)
-            await asyncio.sleep(0.2)
-            await nodes.pop(3).stop()
-        if 3 not in nodes:
-            await start(3)
-        await write(3)
-        await asyncio.sleep(0.3)
-        await write(3)
-        assert (nodes[3].store.format == NEWEST_FORMAT) == (third == "late")
+    urls = ",".join(one.peer_url for one in ports.nodes.values())
+    flags = ["--cluster", urls, "--port", "0", "--tick-ms", "50"]
+    nodes = [node.Node(parse([*flags, "--id", str(id), "--data-dir", str(tmp_path / f"d{id}")])) for id in (1, 2)]
 
     async def scenario() -> None:
+        await asyncio.gather(*(one.start() for one in nodes))
         try:
-            await founders()
+            await until(lambda: nodes[0].group.leader)
+            await nodes[0].group.propose(command(put(b"a", VALUE)))
+            await until(lambda: nodes[0].store.format == formats.COMMON)
         finally:
-            await asyncio.gather(*(one.stop() for one in nodes.values()))
+            await asyncio.gather(*(one.stop() for one in nodes))
 
     with ports:
         run(scenario())
@@ -275,7 +226,8 @@ def test_store_format_is_raised_automatically_only_in_a_new_cluster_whose_member
 
 @pytest.mark.slow
 def test_store_format_upgrade_gets_503_until_all_members_announce_support_for_the_format(tmp_path, monkeypatch):
-    monkeypatch.setattr(node, "is_first_leader", lambda _: False)
+    monkeypatch.setattr(formats, "COMMON", 4)
+    monkeypatch.setattr("examples.raftexample.api.keys.COMMON", 4)
 
     async def scenario():
         async with serving(tmp_path) as ask:

@@ -21,7 +21,7 @@ from pyraft.host.net.limits import Limits
 from pyraft.processes import free_ports
 
 MAP = ClusterMap(groups={1: ShardGroup((1, 2)), 2: ShardGroup((1, 2))}, owners=(1, 1, 2, 2))
-WELL = Replica(1, 1, 2)
+WELL = Replica(1, 1, 2, running=0b11)
 
 
 def problems(first: Replica, second: Replica = WELL, found: ClusterMap = MAP) -> list[str]:
@@ -38,9 +38,10 @@ def test_slot_is_reported_unserved_unless_its_owner_or_the_destination_of_its_mo
 
 
 def test_status_check_lists_a_members_health_problems_whether_it_or_its_leader_reports_them() -> None:
-    assert problems(WELL, replace(WELL, unfit={2: "own"})) == ["group 1: node 2 is unhealthy: own"]
+    assert problems(WELL, replace(WELL, problems=[Problem("unfit", "own")])) == ["group 1: node 2 is unhealthy: own"]
     assert problems(replace(WELL, unfit={2: "seen"})) == ["group 1: node 2 is unhealthy: seen"]
-    assert problems(WELL, replace(WELL, snapshot_problem="full")) == ["group 1: the last snapshot on node 2: full"]
+    full = Problem("snapshot", "full", bars_serving=False)
+    assert problems(WELL, replace(WELL, problems=[full])) == ["group 1: the last snapshot on node 2: full"]
 
 
 def test_status_check_lists_only_problems_that_make_stopping_a_node_unsafe() -> None:
@@ -48,10 +49,11 @@ def test_status_check_lists_only_problems_that_make_stopping_a_node_unsafe() -> 
     assert problems(WELL, replace(WELL, problems=listed)) == ["group 1: node 2 is unhealthy: new"]
 
 
-def test_node_report_of_an_earlier_release_decodes_and_passes_the_status_check() -> None:
+def test_node_report_that_lacks_its_problems_is_refused() -> None:
     group = {"leader": 1, "term": 1, "level": 2, "kind": "", "size": 0}
     said = {"node": 1, "problem": "", "note": "", "groups": {1: group}, "refusals": {}}
-    assert problems(Report.decode(json.dumps(said).encode()).groups[1]) == []
+    with pytest.raises(ValueError, match="expected the report of a node"):
+        Report.decode(json.dumps(said).encode())
 
 
 @pytest.mark.slow
@@ -89,11 +91,12 @@ def test_status_check_exits_1_and_names_unserved_slots_or_unhealthy_members(
     run(scenario())
 
 
-def linked(nodes, cuts, voters=()):
+def linked(nodes, cuts, voters=(), meta=()):
     """Return a map with one group on `nodes`, and a survey of five nodes in which node 1 leads."""
-    ids, replica = range(1, 6), replace(WELL, voters=voters)
+    ids, replica = range(1, 6), replace(WELL, voters=voters or nodes)
     links = {id: {to: "cut" * ((id, to) in cuts) for to in ids if to != id} for id in ids}
-    reports = {id: Report(id, groups={0: WELL, 1: replica}, refusals=links[id]).encode() for id in ids}
+    groups = {0: replace(WELL, voters=meta), 1: replica}
+    reports = {id: Report(id, groups=groups, refusals=links[id]).encode() for id in ids}
     found = ClusterMap(groups={1: ShardGroup(nodes)}, owners=(1,))
     return found, Survey({id: Report.decode(data) for id, data in reports.items()})
 
@@ -115,7 +118,7 @@ def test_status_check_names_links_only_if_the_voting_followers_need_them(nodes, 
 
 
 def test_status_check_covers_the_links_of_the_meta_group():
-    found, seen = linked((1, 2, 3), [(4, 5)])
+    found, seen = linked((1, 2, 3), [(4, 5)], meta=(1, 4, 5))
     assert seen.group_problems(replace(found, meta=ShardGroup((1, 4, 5)))) == ["node 4 cannot reach node 5: cut"]
 
 

@@ -11,9 +11,11 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from waiting import until
 
 from examples.shardkv.chaos import wait_for_node
 from examples.shardkv.client import KeyValueError, NoSpaceError, ShardClient
+from examples.shardkv.levels import COMMON_LEVEL
 from examples.shardkv.meta.cluster_map import ShardGroup
 from examples.shardkv.node import Node
 from examples.shardkv.routes import Routes
@@ -36,11 +38,11 @@ async def rest(routes: Routes) -> None:
 
 
 @asynccontextmanager
-async def store(directory: Path, size: int) -> AsyncIterator[tuple[dict[int, Node], Routes]]:
-    """Hosts that know each other, without shard groups."""
+async def store(directory: Path, size: int, late: int = 0) -> AsyncIterator[tuple[dict[int, Node], Routes]]:
+    """Hosts that know each other, without shard groups. The last `late` initial members do not start."""
     ports = free_ports(2 * size)
     founders = {id: f"127.0.0.1:{ports[id - 1]}" for id in range(1, size + 1)}
-    servers = [f"127.0.0.1:{port}" for port in ports[size:]]
+    servers = [f"127.0.0.1:{port}" for port in ports[size : 2 * size - late]]
     async with AsyncExitStack() as stack:
         nodes = {}
         for id, address in enumerate(servers, 1):
@@ -54,7 +56,7 @@ async def store(directory: Path, size: int) -> AsyncIterator[tuple[dict[int, Nod
             )
             nodes[id] = await stack.enter_async_context(await Node.open(options, servers, QUICK, slots=SLOTS))
         routes = await stack.enter_async_context(Routes(servers, 30.0))
-        while len((found := await routes.refresh()).nodes) < size or found.meta is None:
+        while len((found := await routes.refresh()).nodes) < len(servers) or found.meta is None:
             await asyncio.sleep(0.02)
         yield nodes, routes
 
@@ -221,6 +223,18 @@ def test_group_keeps_its_data_while_all_its_members_are_replaced_under_load(tmp_
                     for key in KEYS:
                         sums[key] = await client.add(key, 1)
                 assert {key: int(value) async for key, value in client.pairs()} == sums
+
+    run(scenario())
+
+
+@pytest.mark.long
+def test_new_store_replaces_an_initial_member_that_never_serves(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with store(tmp_path, 3, late=1) as (nodes, routes), newcomer(tmp_path, nodes, routes):
+            await routes.change("join 1,2")
+            await routes.change("replace 3 4")
+            await until(lambda: nodes[1].host.groups["meta"].members.voters == {1, 2, 4})
+            await until(lambda: nodes[1].agent.shards[1].version == nodes[1].meta.version == COMMON_LEVEL)
 
     run(scenario())
 

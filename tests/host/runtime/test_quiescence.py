@@ -14,7 +14,7 @@ from virtual_hosts import Hosts, play
 from waiting import until
 
 from pyraft.host import GroupOptions, NotLeaderError
-from pyraft.host.runtime.rest import ASK, BEAT, RESTS, WAKE
+from pyraft.host.runtime.rest import ASK, RESTS, WAKE
 
 SOON = replace(QUICK, idle_ticks=5)
 
@@ -245,13 +245,13 @@ def rests_everywhere(hosts: Hosts, name: str) -> bool:
     return all(host.groups[name].status().is_resting for host in hosts.hosts.values())
 
 
-def lose_wakes(hosts: Hosts, id: int, seconds: float, *, is_old: bool = False) -> None:
+def lose_wakes(hosts: Hosts, id: int, seconds: float) -> None:
     transport, end = hosts.hosts[id]._transport, hosts.loop.time() + seconds
     send = transport.send_note
 
     def lossy(id: int, kind: int, data: bytes) -> None:
         if kind != WAKE or hosts.loop.time() > end:
-            send(id, kind, b"" if is_old and kind == BEAT else data)
+            send(id, kind, data)
 
     transport.send_note = lossy  # type: ignore[method-assign]
 
@@ -282,8 +282,7 @@ def test_quiescent_followers_elect_a_leader_after_a_follower_and_the_leader_clos
 def test_redirecting_a_client_to_the_leader_wakes_a_quiescent_follower() -> None:
     async def scenario(hosts: Hosts) -> None:
         await bring_two_groups_to_rest(hosts)
-        # Imitate an earlier release, whose host heartbeats lack the checksum that would wake the followers.
-        lose_wakes(hosts, 1, 1000, is_old=True)
+        lose_wakes(hosts, 1, 1000)
         await hosts.on(1, hosts.hosts[1].close_group("main"))
         await asyncio.sleep(3)
         assert hosts.group(2).status().is_resting
