@@ -1,17 +1,18 @@
-"""The code in the manuals of the releases, and a reader who types it into an empty folder."""
+"""The code in the manual of the newest release, and a reader who types it into an empty folder."""
 
 import ast
 import os
 import re
+import shutil
 import subprocess
 import sys
 import textwrap
 from contextlib import ExitStack
-from functools import cache
 from pathlib import Path
 
+import breaks
 from code_blocks import blocks_in, patched
-from released_code import ROOT, source_of
+from released_code import NEWEST, ROOT, source_of
 
 from pyraft.processes import free_ports
 
@@ -19,28 +20,33 @@ SECONDS = 120
 RUNNER = Path(__file__).parent / "programs" / "awaiting.py"
 
 _TENS = ("710", "720", "800", "802", "810", "820", "900", "902", "912", "922")
-"""The ports of the manuals, without their last digit, which is often computed from a node's id."""
+"""The ports of the manual, without their last digit, which is often computed from a node's id."""
 _PORT = re.compile(rf"\b(?:{'|'.join(_TENS)}|910)(?=\d\b|\{{)")
 
 
-def text_of(release, page):
-    return (source_of(release) / page).read_text()
+def text_of(page):
+    """Return the text of a page or a file, with the upgrade steps that breaks.py has for it."""
+    text = (source_of(NEWEST) / page).read_text()
+    for step in breaks.UPGRADE_STEPS:
+        if step.page == page:
+            assert step.old in text, step
+            text = text.replace(step.old, step.new)
+    return text
 
 
-@cache
-def fences_of(release, page, *languages):
-    return blocks_in(text_of(release, page), *languages)
+def fences_of(page, *languages):
+    return blocks_in(text_of(page), *languages)
 
 
-def blocks_of(release, page):
+def blocks_of(page):
     """Return the code of a page's blocks of Python."""
-    return [textwrap.dedent(block.code) for block in fences_of(release, page, "python", "py")]
+    return [textwrap.dedent(block.code) for block in fences_of(page, "python", "py")]
 
 
-def blocks_used_by(release, page):
+def blocks_used_by(page):
     """Return the blocks of other pages that a page names in lines `<!-- uses: PAGE TITLE -->`."""
-    used = re.findall(r"^<!-- uses: (\S+) (\S+) -->$", text_of(release, page), re.MULTILINE)
-    return [block for other, title in used for block in fences_of(release, f"docs/{other}") if block.title == title]
+    used = re.findall(r"^<!-- uses: (\S+) (\S+) -->$", text_of(page), re.MULTILINE)
+    return [block for other, title in used for block in fences_of(f"docs/{other}") if block.title == title]
 
 
 def commands_in(console):
@@ -50,8 +56,8 @@ def commands_in(console):
         yield command, printed
 
 
-def pages_of(release):
-    tree = source_of(release)
+def all_pages():
+    tree = source_of(NEWEST)
     return ["README.md", *(path.relative_to(tree).as_posix() for path in sorted((tree / "docs").rglob("*.md")))]
 
 
@@ -84,7 +90,7 @@ class Reader(ExitStack):
 
     def save(self, name, text):
         (self.folder / name).write_text(self.here(text))
-        if re.search(r"^from examples\b", text, re.MULTILINE):  # never installed: the manuals say to use the checkout's
+        if re.search(r"^from examples\b", text, re.MULTILINE):  # never installed: the manual says to use the checkout's
             (self.folder / "examples").symlink_to(ROOT / "examples")
 
     def save_block(self, block):
@@ -96,17 +102,31 @@ class Reader(ExitStack):
         with (self.folder / block.title).open("a" if block.is_continued else "w") as file:
             file.write("\n\n" * block.is_continued + self.here(block.code))
 
-    def save_files(self, code):
+    def save_files(self, page):
         """Save the files of Python that a page shows."""
-        for block in fences_of(code.release, code.page, "python"):
+        for block in fences_of(page, "python"):
             if block.title:
                 self.save_block(block)
 
-    def shell(self, command):
+    def copy(self, path, to):
+        """Copy a file or a folder of the release, with its upgrade steps."""
+        tree, target = source_of(NEWEST), self.folder / to
+        if (tree / path).is_dir():
+            shutil.copytree(tree / path, target, ignore=shutil.ignore_patterns("__pycache__"))
+        for file in (tree / path).rglob("*.py") if target.is_dir() else [tree / path]:
+            (target / file.relative_to(tree / path)).write_text(text_of(file.relative_to(tree).as_posix()))
+
+    def shell(self, command, seconds=SECONDS):
         """Run a command line, and return its `CompletedProcess`."""
         place = {"cwd": self.folder, "env": self._environment}
         line = ["bash", "-c", self.here(command)]
-        return subprocess.run(line, **place, stdout=subprocess.PIPE, text=True, timeout=SECONDS, check=False)
+        return subprocess.run(line, **place, stdout=subprocess.PIPE, text=True, timeout=seconds, check=False)
+
+    def expect_failure(self, command, message):
+        """Run one command, which must soon fail with a message."""
+        done = self.shell(f"exec {command} 2>&1", seconds=30)
+        assert done.returncode != 0, f"$ {command} has not failed\n{done.stdout}"
+        assert self.here(message) in done.stdout, f"$ {command} has failed in another way\n{done.stdout}"
 
     def start(self, *arguments):
         """Start Python; it is killed when the reader ends. What it logs goes to the test's own output."""

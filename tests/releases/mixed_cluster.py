@@ -12,6 +12,8 @@ from examples.raftexample.cluster_processes import ClusterProcesses
 
 SECONDS = 60
 """The limit for anything that is waited for."""
+SHORT_LOG = ["--snapshot-entries", 40, "--catch-up-entries", 3]
+"""Flags of shardkv."""
 
 
 class Nodes(ClusterProcesses):
@@ -20,6 +22,11 @@ class Nodes(ClusterProcesses):
     def __init__(self, directory, size=3, options=()):
         super().__init__(directory, size, options)
         self.founders = list(self.nodes)
+
+    def add(self, id):
+        node = super().add(id)
+        node.log.touch()  # some members never run
+        return node
 
     def arguments(self, id):
         node = self.nodes[id]

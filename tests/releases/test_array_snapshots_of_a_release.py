@@ -6,7 +6,7 @@ from pathlib import Path
 from subprocess import PIPE
 
 import pytest
-from released_code import TODAY, V0_13, run, start
+from released_code import NEWEST, TODAY, V0_13, run, start
 
 from pyraft.host import SnapshotDamagedError, backup, recovery
 from pyraft.processes import free_ports
@@ -77,18 +77,16 @@ def nodes(tmp_path):
         yield Nodes(tmp_path, cleanup)
 
 
-def test_nodes_upgraded_one_at_a_time_lose_no_write_and_can_go_back_after_a_new_snapshot(nodes):
+def test_nodes_start_from_their_own_snapshots_and_can_go_back_to_the_newest_release(nodes):
     nodes.found_with_the_release(3)
     nodes.make_faulty_snapshots()
-    for id in (1, 2, 3):
-        nodes.stop(id)
-        nodes.write_on_each()
-        nodes.start(TODAY, id)
-        nodes.write_on_each()
-        assert nodes.checksums(id) == [2], "it starts from its own snapshot, which stays unchanged"
+    nodes.stop(1, 2, 3)
+    nodes.start(TODAY, 1, 2, 3)
+    nodes.write_on_each()
+    assert [nodes.checksums(id) for id in (1, 2, 3)] == [[2]] * 3, "the snapshots stay unchanged"
     nodes.tell(1, "snapshot")
     nodes.stop(1)
-    nodes.start(V0_13, 1)
+    nodes.start(NEWEST, 1)
     nodes.write_on_each()
 
 
@@ -103,14 +101,14 @@ def test_nodes_upgraded_after_all_have_stopped_lose_no_write_and_replace_a_damag
     assert 4 in nodes.checksums(3)
 
 
-def test_upgraded_leader_sends_a_fresh_copy_to_a_lagging_node_of_the_release(nodes):
+def test_leader_sends_a_fresh_copy_to_a_lagging_node_of_the_newest_release(nodes):
     nodes.found_with_the_release(3)
     nodes.stop(3)
     nodes.write_on_each()
     nodes.make_faulty_snapshots()
     nodes.stop(1, 2)
     nodes.start(TODAY, 1, 2)
-    nodes.start(V0_13, 3)
+    nodes.start(NEWEST, 3)
     nodes.write_on_each()
     assert set(nodes.checksums(3)) == {4}
 

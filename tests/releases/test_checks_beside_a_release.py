@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 from mixed_cluster import Nodes
-from released_code import TODAY, V0_13, cases_since, extended, run, since
+from released_code import NEWEST, TODAY, extended, run
 
 from pyraft.admin import AdminClient, UnavailableError
 
@@ -36,15 +36,15 @@ class HangingNodes(Nodes):
                 return str(error)
 
 
-@pytest.mark.parametrize(("release", "leader"), [*cases_since(V0_13, 1), *(extended(one, 2) for one in since(V0_13))])
-def test_commands_of_each_version_work_at_nodes_of_the_other(tmp_path, release, leader):
-    """Nodes 1 and 3 run the release. 0.13 is the last one that announces no hung disk."""
+@pytest.mark.parametrize("leader", [1, extended(2)])
+def test_commands_of_each_version_work_at_nodes_of_the_other(tmp_path, leader):
+    """Nodes 1 and 3 run the release."""
 
     async def is_healthy():
         return not await nodes.problems()
 
     async def scenario():
-        nodes.run(release, 1, 3)
+        nodes.run(NEWEST, 1, 3)
         nodes.run(TODAY, 2, 4, 5)
         await nodes.until("a healthy cluster", is_healthy)
         nodes.command(TODAY, 1, "transfer", leader)
@@ -52,14 +52,14 @@ def test_commands_of_each_version_work_at_nodes_of_the_other(tmp_path, release, 
         async with AdminClient(nodes.admin[1]) as client:
             await client.change(priorities={leader: 1})  # a write that hangs on node 5
         await nodes.until("the announcement", lambda: "node 5 announces a hung disk" in nodes.tail(1))
-        assert "no quorum without node 5" in nodes.command(release, 2, "remove", 1, 3, 4, code=1)
-        for version, id in ((TODAY, 3), (release, 4)):
+        assert "no quorum without node 5" in nodes.command(NEWEST, 2, "remove", 1, 3, 4, code=1)
+        for version, id in ((TODAY, 3), (NEWEST, 4)):
             assert "node 5 is unhealthy" in nodes.command(version, id, "status", "--check", code=1)
             assert f"node {id} has a snapshot" in nodes.command(version, id, "snapshot", "--node", id)
             assert f"node {id} leads nothing" in nodes.command(version, id, "drain", id)
             assert f"node {id} may lead again" in nodes.command(version, id, "drain", id, "--end")
         assert "voters 1, 2, 3, 5 " in nodes.command(TODAY, 1, "remove", 4)
-        assert "voters 1, 2, 3 " in nodes.command(release, 2, "remove", 5)
+        assert "voters 1, 2, 3 " in nodes.command(NEWEST, 2, "remove", 5)
 
     with HangingNodes(tmp_path) as nodes:
         asyncio.run(scenario())

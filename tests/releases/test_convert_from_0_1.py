@@ -16,7 +16,7 @@ from pathlib import Path
 import aiohttp
 import pytest
 from mixed_cluster import SECONDS, Nodes
-from released_code import TODAY, V0_1, run, start
+from released_code import TODAY, V0_1, V0_3, cases_since, run, start
 
 from examples.raftexample.__main__ import main as raftexample
 from examples.raftexample.client import Client, ConditionFailedError, Once, RefusedError
@@ -87,6 +87,22 @@ class OldClient:
             return condition(status) and status
 
         return await self.nodes.until(f"a status of node {id}", holds)
+
+
+class FirstNodes(Nodes):
+    """A node that joins has the bare --join of 0.1 there, and the addresses of the others today."""
+
+    def run(self, version, *ids):
+        self.version = version
+        super().run(version, *ids)
+
+    def arguments(self, id):
+        arguments = super().arguments(id)
+        if id not in self.founders and self.version != V0_1:
+            arguments[2:4] = ["--advertise", self.nodes[id].peer_url]
+            others = ",".join(self.nodes[one].peer_url for one in self.founders)
+            arguments.insert(arguments.index("--join") + 1, others)
+        return arguments
 
 
 def with_old_client(nodes, work):
@@ -162,7 +178,7 @@ def test_conversion_keeps_acknowledged_writes_after_member_changes_and_diverged_
     nodes stop, and their data directories are converted to the current format. The restarted cluster must have every
     acknowledged write.
     """
-    with Nodes(tmp_path, 4, ["--tick-ms", "50", "--snapshot-count", "20", "--cluster-name", "my store"]) as nodes:
+    with FirstNodes(tmp_path, 4, ["--tick-ms", "50", "--snapshot-count", "20", "--cluster-name", "my store"]) as nodes:
         joiner = nodes.add(5)
         ends = {}
 
@@ -220,7 +236,7 @@ async def replace_a_member(nodes, leaving, expected):
 
 @long
 def test_learner_added_in_0_1_but_never_started_becomes_a_voter_after_the_conversion(tmp_path, convert):
-    with Nodes(tmp_path, 1, ["--tick-ms", "50"]) as nodes:
+    with FirstNodes(tmp_path, 1, ["--tick-ms", "50"]) as nodes:
 
         async def work(old):
             nodes.run(V0_1, 1)
@@ -260,6 +276,31 @@ def test_directory_that_0_1_wrote_to_after_its_conversion_is_refused_until_conve
             file.unlink()
         nodes.run(TODAY, 1)
         asyncio.run(check_today(nodes, expected))
+
+
+@long
+@pytest.mark.parametrize("release", cases_since(V0_3, always=[V0_3]))
+def test_conversion_that_a_release_has_begun_is_finished_and_still_notices_a_later_write(tmp_path, convert, release):
+    """Only `converted/conversion.json` tells today's code the cluster, the members and the last old transaction."""
+    with Nodes(tmp_path, 3, ["--tick-ms", "50"]) as nodes:
+        directories = [node.data for node in nodes.nodes.values()]
+
+        async def work(old, *keys):
+            nodes.run(V0_1, 1, 2, 3)
+            await old.put(1, *keys)
+            await nodes.end("stop", 1, 2, 3)
+
+        expected = with_old_client(nodes, lambda old: work(old, "first", "second"))
+        run(release, "-m", "examples.raftexample", "convert", *directories[:2])
+        assert [(one / "converted" / "conversion.json").exists() for one in directories] == [True, True, False]
+        convert(*directories)
+        nodes.run(TODAY, 1, 2, 3)
+        asyncio.run(check_today(nodes, expected))
+        asyncio.run(nodes.end("kill", 1, 2, 3))
+        assert nodes.errors() == []
+
+        with_old_client(nodes, lambda old: work(old, "third"))
+        assert "has written to it after the conversion" in run(TODAY, *nodes.arguments(1), code=1)
 
 
 # -- logs that real nodes have by rare chance

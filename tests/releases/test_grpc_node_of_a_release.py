@@ -1,4 +1,4 @@
-"""The files of a release's `examples/grpc_node.py` open today, and its nodes work in one group with today's."""
+"""The files of each release's `examples/grpc_node.py` open today, and the newest one's nodes work with today's."""
 
 import asyncio
 import json
@@ -9,7 +9,7 @@ from itertools import count
 
 import pytest
 from mixed_cluster import Nodes
-from released_code import TODAY, V0_11, cases_since, since
+from released_code import NEWEST, TODAY, V0_11, cases_since
 
 from pyraft import NO_LIMIT
 from pyraft.io import SqliteStorage
@@ -120,17 +120,16 @@ async def writing_without_loss(nodes):
     assert nodes.errors() == []
 
 
-@pytest.mark.parametrize("release", cases_since(V0_11))
-def test_mixed_group_loses_no_acknowledged_write_when_each_node_is_killed_in_turn(tmp_path, release):
+def test_mixed_group_loses_no_acknowledged_write_when_each_node_is_killed_in_turn(tmp_path):
     """Node 1 runs the release, and node 2 today's code. Node 3 changes sides, so each version is the majority for one
     round of kills.
     """
 
     async def scenario(nodes):
-        nodes.run(release, 1, 3)
+        nodes.run(NEWEST, 1, 3)
         nodes.run(TODAY, 2)
         async with writing_without_loss(nodes) as go_on:
-            for id, version in (1, release), (2, TODAY), (3, TODAY), (1, release), (2, TODAY), (3, release):
+            for id, version in (1, NEWEST), (2, TODAY), (3, TODAY), (1, NEWEST), (2, TODAY), (3, NEWEST):
                 nodes.kill(id)
                 await go_on()
                 nodes.run(version, id)
@@ -142,10 +141,9 @@ def test_mixed_group_loses_no_acknowledged_write_when_each_node_is_killed_in_tur
 
 @pytest.mark.extended
 @pytest.mark.parametrize("majority", ["old", "new"])
-@pytest.mark.parametrize("release", since(V0_11))
-def test_mixed_group_loses_no_acknowledged_write_when_each_node_is_killed_as_the_leader(tmp_path, release, majority):
+def test_mixed_group_loses_no_acknowledged_write_when_each_node_is_killed_as_the_leader(tmp_path, majority):
     """Only two nodes run at a time. The one that returns has missed writes, so the other must win the election."""
-    versions = {1: release, 2: TODAY, 3: release if majority == "old" else TODAY}
+    versions = {1: NEWEST, 2: TODAY, 3: NEWEST if majority == "old" else TODAY}
 
     async def scenario(nodes):
         for id in (2, 3):

@@ -9,7 +9,7 @@ from pathlib import Path
 import aiohttp
 import pytest
 from mixed_cluster import SECONDS, Nodes
-from released_code import TODAY, V0_2, V0_17, cases_since, extended, run, since
+from released_code import NEWEST, TODAY, run
 from waiting import until
 
 from pyraft.admin import AdminClient, UnavailableError
@@ -23,16 +23,12 @@ class NotingNodes(Nodes):
         super().__init__(directory, size)
         self.admin = {id: f"127.0.0.1:{node.reserve_port()}" for id, node in self.nodes.items()}
         self.ports = {id: f"127.0.0.1:{node.port}" for id, node in self.nodes.items()}
-        self.versions, self.acknowledged = {}, []
+        self.acknowledged = []
 
     def arguments(self, id):
         program = Path(__file__).parent / "programs" / "noting_node.py"
         peers = [f"127.0.0.1:{node.peer_port}" for node in self.nodes.values()]
         return [program, id, self.nodes[id].data, self.ports[id], self.admin[id], *peers]
-
-    def run(self, version, *ids):
-        self.versions |= dict.fromkeys(ids, version)
-        super().run(version, *ids)
 
     async def command(self, version, id, *arguments, code=0):
         return await asyncio.to_thread(run, version, "-m", "pyraft", *arguments, "--admin", self.admin[id], code=code)
@@ -46,7 +42,7 @@ class NotingNodes(Nodes):
 
     async def settle(self):
         """Wait for more writes, and until the nodes are ready and know of no problem. This probes nothing."""
-        admins = [self.admin[id] for id in self.running() if self.versions[id] != V0_2]
+        admins = [self.admin[id] for id in self.running()]
         goal, problems = len(self.acknowledged) + 5, []
         await self.until("writes", lambda: len(self.acknowledged) >= goal)
 
@@ -61,35 +57,27 @@ class NotingNodes(Nodes):
         await until(is_settled, seconds=SECONDS, every=0.1, check=self.check, explain=lambda: str(problems))
 
     async def restart(self, id, version, commands):
-        """`commands` is the version of `pyraft`. Release 0.2 has no admin port, so another node takes its check."""
-        has_port = self.versions[id] != V0_2
-        await self.command(commands, id if has_port else 2, "status", "--check")
-        if has_port:
-            assert f"node {id} leads nothing" in await self.command(commands, id, "drain", id)
+        """`commands` is the version of `pyraft`."""
+        await self.command(commands, id, "status", "--check")
+        assert f"node {id} leads nothing" in await self.command(commands, id, "drain", id)
         await self.end("stop", id)
         self.run(version, id)
         await self.settle()
 
 
-@pytest.mark.parametrize(
-    ("release", "first"), [*cases_since(V0_17, V0_2), *(extended(one, one) for one in since(V0_17))]
-)
-def test_hosts_roll_to_todays_code_and_back_and_lose_no_write(tmp_path, release, first):
-    """Node 1 begins and ends with the release `first`."""
-
+def test_hosts_roll_to_todays_code_and_back_and_lose_no_write(tmp_path):
     async def scenario():
-        nodes.run(first, 1)
-        nodes.run(release, 2, 3, 4)
+        nodes.run(NEWEST, 1, 2, 3, 4)
         async with asyncio.TaskGroup() as tasks:
             writer = tasks.create_task(nodes.write())
             await nodes.settle()
             await nodes.restart(2, TODAY, commands=TODAY)
-            await nodes.command(release, 2, "transfer", 1)  # So node 2 has to probe old voters for the removal.
-            assert "voters 1, 2, 3 " in await nodes.command(release, 2, "remove", 4)
+            await nodes.command(NEWEST, 2, "transfer", 1)  # So node 2 has to probe old voters for the removal.
+            assert "voters 1, 2, 3 " in await nodes.command(NEWEST, 2, "remove", 4)
             await nodes.end("kill", 4)
             await nodes.settle()
-            steps = [(3, TODAY), (1, TODAY), (1, first), (2, release), (3, release)]
-            for (id, version), commands in zip(steps, cycle([release, TODAY])):
+            steps = [(3, TODAY), (1, TODAY), (1, NEWEST), (2, NEWEST), (3, NEWEST)]
+            for (id, version), commands in zip(steps, cycle([NEWEST, TODAY])):
                 await nodes.restart(id, version, commands)
             writer.cancel()
         for id in (1, 2, 3):
@@ -99,5 +87,5 @@ def test_hosts_roll_to_todays_code_and_back_and_lose_no_write(tmp_path, release,
 
     with NotingNodes(tmp_path, 4) as nodes:
         asyncio.run(scenario())
-        for node in nodes.nodes.values():  # The old nodes have ignored the notes of the probes.
+        for node in nodes.nodes.values():
             assert not re.search("ERROR|Traceback|differs from", node.log.read_text()), node.log.read_text()

@@ -1,4 +1,4 @@
-"""The files of a release's `examples/maelstrom_node.py` open today, and its nodes work in one group with today's."""
+"""The files of each release's `examples/maelstrom_node.py` open today, and the newest one's nodes work with today's."""
 
 import json
 import shutil
@@ -7,7 +7,8 @@ from functools import partial
 
 import pytest
 from maelstrom_router import NAMES, Router, other_than
-from released_code import TODAY, V0_13, cases_since, source_of, start
+from manuals import text_of
+from released_code import NEWEST, TODAY, V0_13, cases_since, source_of, start
 
 from pyraft.io import SqliteStorage
 from rafttest.linearizability import KeyValue, check
@@ -23,8 +24,13 @@ def router(tmp_path):
 
 
 def run(router, names, *, example, library):
+    """A copy of the newest release's file that runs on today's library has the upgrade steps of breaks.py."""
+    file = source_of(example) / "examples" / "maelstrom_node.py"
+    if example != library:
+        file = router.folder.parent / file.name
+        file.write_text(text_of(f"examples/{file.name}"))
     for name in names:
-        router.start(name, source_of(example) / "examples" / "maelstrom_node.py", partial(start, library))
+        router.start(name, file, partial(start, library))
 
 
 def assert_no_write_is_lost(router, keys):
@@ -38,8 +44,7 @@ def keys_in_snapshot(folder, copy):
         return set(map(json.loads, json.loads(storage.snapshot().data)))
 
 
-@pytest.mark.parametrize("keeps_its_copy", [False, True])
-@pytest.mark.parametrize("release", cases_since(V0_13))
+@pytest.mark.parametrize(("release", "keeps_its_copy"), [*cases_since(V0_13, False), (NEWEST, True)])
 def test_old_files_keep_the_keys_of_their_snapshot_and_their_log(router, tmp_path, release, keeps_its_copy):
     keys = ["чай \ud800", *range(10)]
     run(router, NAMES, example=release, library=release)
@@ -54,8 +59,7 @@ def test_old_files_keep_the_keys_of_their_snapshot_and_their_log(router, tmp_pat
     assert_no_write_is_lost(router, [*keys, "new"])
 
 
-@pytest.mark.parametrize("release", cases_since(V0_13))
-def test_group_that_is_upgraded_node_by_node_loses_no_write(router, release):
+def test_group_that_is_upgraded_node_by_node_loses_no_write(router):
     keys = []
 
     def write_through(name):
@@ -63,7 +67,7 @@ def test_group_that_is_upgraded_node_by_node_loses_no_write(router, release):
             keys.append(len(keys))
             router.write(name, keys[-1])
 
-    run(router, NAMES, example=release, library=release)
+    run(router, NAMES, example=NEWEST, library=NEWEST)
     write_through("n1")
     for name in NAMES:
         router.kill(name)

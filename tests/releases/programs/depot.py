@@ -23,11 +23,15 @@ from uuid import UUID
 
 import msgspec
 import pydantic
-from pyraft.service.machine import Machine
 
 from pyraft.admin import AdminClient
 from pyraft.host import Credential, GroupOptions, Secret
 from pyraft.service import AsyncClient, CommandError, Service, Settings, State, Table, command, query
+
+try:  # an internal module, so its path is no promise
+    from pyraft.service.statemachine.machine import Machine
+except ImportError:
+    from pyraft.service.machine import Machine
 
 MODE, FOLDER, FORM, ADDRESSES = sys.argv[1], Path(sys.argv[2]), sys.argv[3], sys.argv[4:]
 DAY = 86400

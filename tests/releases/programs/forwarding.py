@@ -1,4 +1,4 @@
-"""A node or the clients of release 0.14 or later. No redirect leads to a node, so followers must forward.
+"""A node, or its clients. No redirect leads to a node, so followers must forward.
 
 forwarding.py node ID DIRECTORY CLIENT_PORT UNUSED_ADDRESS PEER...      each line of input makes the node lead
 forwarding.py clients ADDRESS...      keep counting through each address; each line of input waits for progress at all

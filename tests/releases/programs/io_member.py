@@ -1,4 +1,4 @@
-"""A member of a group on `pyraft.io`, from 0.4 on: `io_member.py ID FOLDER ADDRESS...`.
+"""A member of a group on `pyraft.io`: `io_member.py ID FOLDER ADDRESS...`.
 
 Each line of standard input is a request: `lead`, `compact`, or a key to write. When it is done, the member checks its
 values, and prints as JSON its keys and how many snapshots it has received. It ends if a request takes a minute.

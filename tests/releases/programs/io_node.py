@@ -1,4 +1,4 @@
-"""A node on `pyraft.io`, from 0.4 on: `io_node.py ID ADDRESS_1 ADDRESS_2 [SECRET]`.
+"""A node on `pyraft.io`: `io_node.py ID ADDRESS_1 ADDRESS_2 [SECRET]`.
 
 Node 1 begins alone with a large snapshot, and adds node 2, which then proposes an entry. Both print their state, and
 run for a minute.

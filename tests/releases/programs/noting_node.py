@@ -1,4 +1,4 @@
-"""A host of any release from 0.2 on, which notes each request. It has an admin port if the release has one.
+"""A host that notes each request.
 
 noting_node.py ID DIRECTORY CLIENT_PORT ADMIN_PORT PEER...
 """
@@ -8,13 +8,10 @@ import logging
 import signal
 import sys
 from contextlib import AsyncExitStack
-from importlib.util import find_spec
 from pathlib import Path
 
+from pyraft.admin import serve_admin
 from pyraft.host import Host, HostOptions, serve_clients
-
-if HAS_ADMIN := find_spec("pyraft.admin"):
-    from pyraft.admin import serve_admin
 
 
 class Notes:
@@ -35,13 +32,12 @@ class Notes:
 
 async def main(id, directory, port, admin, *peers):
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, (stop := asyncio.Event()).set)
-    place = {"data_dir": Path(directory), "log": "segments", "client_address": port}
+    place = {"data_dir": Path(directory), "client_address": port}
     options = HostOptions(cluster="c", node=int(id), founders=dict(enumerate(peers, 1)), **place)
     async with await Host.open(options) as host, AsyncExitStack() as ports:
         group = await host.open_group("notes", notes := Notes())
         await ports.enter_async_context(await serve_clients(group, port, query=lambda _: notes.capture()()))
-        if HAS_ADMIN:
-            await ports.enter_async_context(await serve_admin(host, admin))
+        await ports.enter_async_context(await serve_admin(host, admin))
         await stop.wait()
 
 

@@ -1,4 +1,4 @@
-"""`own_digest.py FOLDER` prints the digest version that a class with its own digest announces. Since the second 0.4."""
+"""`own_digest.py FOLDER` prints the digest version that a class with its own digest announces."""
 
 import asyncio
 import sys

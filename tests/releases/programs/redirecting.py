@@ -1,17 +1,14 @@
-"""A node or a client of any release. Both ask for forwarding if the release has it.
+"""A node that forwards, or clients that are redirected and forwarded.
 
 redirecting.py node ID DIRECTORY PEER PEER CLIENT_PORT
 redirecting.py client ADDRESS...      write and read through each address, and print the answers
 """
 
 import asyncio
-import inspect
 import sys
 from pathlib import Path
 
 from pyraft.host import Client, Host, HostOptions, serve_clients
-
-FORWARD = {"forward": True} if "forward" in inspect.signature(Client).parameters else {}
 
 
 class Counter:
@@ -33,7 +30,7 @@ async def node(id, directory, first, second, port):
     options = HostOptions(cluster="c", node=int(id), data_dir=Path(directory), founders=founders, client_address=port)
     async with await Host.open(options) as host:
         group = await host.open_group("main", counter)
-        async with await serve_clients(group, port, query=lambda _: b"%d" % counter.count, **FORWARD):
+        async with await serve_clients(group, port, query=lambda _: b"%d" % counter.count, forward=True):
             while await asyncio.to_thread(sys.stdin.readline):  # Each line asks this node to lead.
                 while not group.leader:
                     await asyncio.sleep(0.02)
@@ -44,8 +41,8 @@ async def node(id, directory, first, second, port):
 
 async def client(*addresses):
     for address in addresses:
-        for options in ({}, FORWARD):
-            async with Client([address], **options) as one:
+        for forward in (False, True):
+            async with Client([address], forward=forward) as one:
                 await one.propose(b"x")
                 print(int(await one.read()))
 

@@ -1,12 +1,11 @@
-"""Both sides of a port for clients, for any release: `refusing.py node DIRECTORY PEER`, or `client ADDRESS`."""
+"""Both sides of a port for clients: `refusing.py node DIRECTORY PEER`, or `client ADDRESS`."""
 
 import asyncio
 import json
 import sys
 from pathlib import Path
 
-import pyraft.host
-from pyraft.host import Client, Host, HostOptions, serve_clients
+from pyraft.host import Client, Host, HostOptions, RequestRefusedError, serve_clients
 
 TOO_LONG = bytes(2**24 + 1)
 
@@ -26,10 +25,8 @@ def check(data):
     code = data.decode()
     if code == "plain":
         raise ValueError("why")
-    if code != "apply" and hasattr(pyraft.host, "RequestRefusedError"):
-        raise pyraft.host.RequestRefusedError(code, "why")
     if code != "apply":
-        raise ValueError(f"{code.replace('_', ' ')}: why")
+        raise RequestRefusedError(code, "why")
 
 
 async def node(directory, peer):

@@ -1,9 +1,8 @@
 """A service with records, keys, a lock and jobs, and its clients. Runs from 0.3 on.
 
 shop.py node VARIABLE=VALUE...    a node
-shop.py load ADDRESSES NAME       writes until its standard input ends, a line for each round; then checks it all
-shop.py load ADDRESSES NAME tables    also with transactions, which need level 2
-shop.py load ADDRESSES NAME forward   stays at a follower, from 0.14 on
+shop.py load ADDRESSES NAME redirect|forward
+                                  writes until its standard input ends, a line for each round; then checks it all
 shop.py fill ADDRESSES NAME       writes a little of everything, and dies with a lock
 shop.py show ADDRESSES            prints all that a client can see, as JSON
 """
@@ -137,15 +136,14 @@ async def sell(tx, name, number):
     tx.set(orders, str(total + 1), order(total + 1))
 
 
-async def load(client, name, *parts):
+async def load(client, name, _route):
     ended, count = asyncio.create_task(asyncio.to_thread(sys.stdin.read)), 0
     watch = client.kv.watch(f"kept/{name}/", after=(await client.kv.items("kept/")).revision)
     while not ended.done():
         count += 1
         await write(client, name, count)
         assert (await anext(watch)).value["number"] == count
-        if "tables" in parts:
-            await client.transact(sell, name, count)
+        await client.transact(sell, name, count)
         print("round", count, flush=True)
         await asyncio.sleep(0.1)  # the tests count rounds, so more of them would only keep the processors busy
     numbers = list(range(1, count + 1))

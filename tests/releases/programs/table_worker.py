@@ -1,4 +1,4 @@
-"""A worker that runs on 0.4 and on today's code: `table_worker.py ADDRESS`.
+"""A worker that runs from 0.4 on: `table_worker.py ADDRESS`.
 
 Each line of its input is a JSON list of an action, a class and keys. It answers each with a line of JSON.
 """

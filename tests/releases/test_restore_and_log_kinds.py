@@ -1,18 +1,13 @@
-"""Programs and scripts of release 0.3 still work with data directories, backups, SQLite states and two examples."""
+"""A restored or converted directory takes the log backend of its first start, and survives a kill on the way."""
 
 import asyncio
-import importlib.util
 import math
 import shutil
-import sqlite3
 import sys
-from contextlib import closing
 
 import pytest
-from released_code import V0_3, source_of
 
-from examples import sqlite_storage
-from pyraft.host import DataDirectoryError, GroupOptions, Host, HostOptions, Limits, Request, SqliteStateMachine
+from pyraft.host import DataDirectoryError, GroupOptions, Host, HostOptions, Limits
 from pyraft.host.__main__ import main
 from pyraft.host.backup import ArchiveError, restore, restore_all, save_all, verify
 from pyraft.host.conversion import first_members, write_directory, write_groups
@@ -197,84 +192,3 @@ def test_single_file_of_a_backup_set_verifies_and_restores_without_contents_json
 def test_size_and_entry_limits_accept_floats(tmp_path):
     assert Limits(message_bytes=4e6).message_bytes == 4_000_000
     assert count(tmp_path, options=GroupOptions(catch_up_entries=math.inf, catch_up_bytes=4e6)) == 1
-
-
-# -- SQLite states
-
-
-class Script(SqliteStateMachine):
-    schema = """
-        PRAGMA foreign_keys = ON;
-        CREATE TABLE IF NOT EXISTS parent (id INTEGER PRIMARY KEY);
-        CREATE TABLE IF NOT EXISTS child (parent REFERENCES parent DEFERRABLE INITIALLY DEFERRED);
-        CREATE TEMP TABLE seen (name);
-    """
-
-    def apply_request(self, connection, request):
-        try:
-            for statement in request.data.decode().split(";"):
-                connection.execute(statement).fetchall()
-        except sqlite3.Error as error:
-            return str(error).encode()
-        return b"done"
-
-
-REQUESTS = {
-    "PRAGMA case_sensitive_like=ON": (b"done", "PRAGMA case_sensitive_like. That is undone", "set_up_connection"),
-    "PRAGMA recursive_triggers=ON": (b"done", "PRAGMA recursive_triggers", "set_up_connection"),
-    "CREATE TEMP VIEW v AS SELECT 1": (b"done", "TEMP table, view", "set_up_connection"),
-    "INSERT INTO seen VALUES (1)": (b"done", "TEMP table", "set_up_connection"),
-    "ATTACH ':memory:' AS more": (
-        b"a request cannot ATTACH: no snapshot would have that database",
-        "set_up_connection",
-    ),
-    "INSERT INTO child VALUES (1)": (b"FOREIGN KEY constraint failed", "reply_to_violation"),
-    "SELECT last_insert_rowid()": (b"done", "before it has inserted"),
-    "PRAGMA table_info(child)": (b"done",),
-    "PRAGMA query_only=ON; PRAGMA query_only=OFF": (b"done",),
-    "CREATE TEMP TABLE t (a); DROP TABLE t": (b"done",),
-    "INSERT INTO parent VALUES (NULL); INSERT INTO child VALUES (last_insert_rowid())": (b"done",),
-}
-
-
-@pytest.mark.parametrize("sql", REQUESTS)
-def test_sql_request_that_is_unsafe_to_replicate_logs_one_warning_even_if_repeated(sql, tmp_path, caplog):
-    reply, *words = REQUESTS[sql]
-    with closing(Script(tmp_path)) as machine:
-        assert machine.apply([Request(index, 1, sql.encode()) for index in (1, 2)]) == [reply, reply]
-    assert [record.levelname for record in caplog.records] == ["WARNING"] * bool(words)
-    assert all(word in caplog.text for word in words)
-
-
-def test_opening_a_sqlite_state_of_0_3_warns_if_deleted_rows_are_no_longer_zeroed(tmp_path, caplog):
-    class Erasing(Script):
-        schema = "PRAGMA secure_delete = ON"
-
-    Script(tmp_path).close()
-    Script(tmp_path).close()
-    with closing(sqlite3.connect(next(tmp_path.glob("state*.db")))) as plain:
-        was_erased = plain.execute("PRAGMA secure_delete").fetchone() == (1,)  # it depends on the build of SQLite
-        plain.executescript("PRAGMA auto_vacuum = NONE; VACUUM")  # as release 0.3 made it
-    Erasing(tmp_path).close()
-    assert caplog.messages == []
-    Script(tmp_path).close()
-    assert ("secure_delete in set_up_connection" in caplog.text) == was_erased
-
-
-# -- the examples
-
-
-def example_of(release, name):
-    """Return an example of a release, on today's library."""
-    spec = importlib.util.spec_from_file_location(name, source_of(release) / "examples" / f"{name}.py")
-    module = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(module)
-    return module
-
-
-@pytest.mark.slow
-def test_sqlite_storage_example_converts_a_file_of_0_3_and_logs_it_once(tmp_path, caplog):
-    assert sqlite_storage.run(tmp_path / "new.db", b"a") == ["a"]
-    assert example_of(V0_3, "sqlite_storage").run(tmp_path / "old.db", b"a") == ["a"]
-    assert sqlite_storage.run(tmp_path / "old.db", b"b") == sqlite_storage.run(tmp_path / "old.db") == ["a", "b"]
-    assert caplog.messages == [f"{tmp_path / 'old.db'} is converted to format 3, which release 0.4 cannot open"]

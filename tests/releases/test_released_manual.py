@@ -1,0 +1,289 @@
+"""The programs in the manual of the newest release run with the pyraft that is installed today.
+
+They run as they stand, but for the upgrade steps in breaks.py.
+"""
+
+import ast
+import inspect
+import re
+import shlex
+import socket
+from contextlib import suppress
+from pathlib import Path
+from textwrap import indent
+
+import breaks
+import manual_programs as listed
+import pytest
+from manuals import (
+    RUNNER,
+    SECONDS,
+    Reader,
+    all_pages,
+    blocks_of,
+    blocks_used_by,
+    commands_in,
+    essence,
+    fences_of,
+    text_of,
+)
+from waiting import blocking_until
+
+import pyraft.host
+import rafttest.loop_sim
+
+pytestmark = pytest.mark.long
+
+
+@pytest.fixture
+def reader(tmp_path):
+    with Reader(tmp_path) as reader:
+        yield reader
+
+
+def test_every_python_block_of_the_manual_is_run_or_checked():
+    saved = [listed.Code(one.page, tuple(one.saved.values())) for one in listed.PROGRAMS]
+    followed = [one.follows for one in listed.PROGRAMS if one.follows]
+    codes = [*listed.PROGRAMS, *saved, *followed, *listed.WITH_OWN_TESTS, listed.FRAGMENTS]
+    known = {essence(block) for code in codes for block in code.blocks()}
+    blocks = {(page, number): essence(block) for page in all_pages() for number, block in enumerate(blocks_of(page))}
+    assert len(blocks) > 100
+    assert [place for place, block in blocks.items() if block not in known] == []
+
+
+def test_manual_programs_import_the_pyraft_that_is_under_test(reader):
+    assert Path(reader.run("-c", "import pyraft; print(pyraft.__file__, end='')")).samefile(pyraft.__file__)
+
+
+def save_program(reader, program):
+    """Return Python's arguments that run it."""
+    if program.needs:
+        pytest.importorskip(program.needs)
+    for name, number in program.saved.items():
+        reader.save(name, blocks_of(program.page)[number])
+    if program.page == "docs/traces.md":
+        reader.save_block(fences_of(program.page, "text")[0])
+    earlier = program.follows.blocks() if program.follows else []
+    reader.save("program.py", "\n".join([program.before, *earlier, *program.blocks(), program.after]))
+    return str(RUNNER), "program.py", program.clock
+
+
+@pytest.mark.parametrize("program", listed.PROGRAMS, ids=str)
+def test_program_of_the_manual_runs_and_prints_its_recorded_output(reader, program):
+    printed = reader.run(*save_program(reader, program))
+    assert program.prints in (None, printed)
+
+
+def expect_failure_without(step, reader, monkeypatch):
+    """The other steps are taken, so each must be needed by itself."""
+    monkeypatch.setattr(breaks, "UPGRADE_STEPS", [other for other in breaks.UPGRADE_STEPS if other != step])
+    command = step.command
+    if not command:
+        of_page = (one for one in listed.PROGRAMS if one.page == step.page)
+        program = next(one for one in of_page if step.old in "".join(one.blocks()))
+        command = shlex.join(["python", *save_program(reader, program)])
+    elif step.page.endswith(".md"):
+        for block in [*blocks_used_by(step.page), *fences_of(step.page)]:
+            if block.title:
+                reader.save_block(block)
+    else:
+        reader.copy(Path(step.page).parent, Path(step.page).parent)
+    reader.expect_failure(command, step.message)
+
+
+def test_each_program_with_an_upgrade_step_fails_at_once_without_it(tmp_path_factory, monkeypatch):
+    for step in breaks.UPGRADE_STEPS:
+        with Reader(tmp_path_factory.mktemp("step")) as reader, monkeypatch.context() as patch:
+            expect_failure_without(step, reader, patch)
+
+
+@pytest.mark.parametrize(
+    ("page", "command"),
+    [
+        ("docs/short-loops.md", ""),
+        ("docs/testing.md", "python elect.py"),
+        ("examples/single_node.py", "python examples/single_node.py"),
+    ],
+)
+def test_upgrade_step_is_accepted_only_if_its_program_fails_with_its_message(tmp_path_factory, page, command):
+    def check(*steps):
+        with Reader(tmp_path_factory.mktemp("step")) as reader, pytest.MonkeyPatch.context() as patch:
+            patch.setattr(breaks, "UPGRADE_STEPS", [*breaks.UPGRADE_STEPS, *steps])
+            expect_failure_without(steps[-1], reader, patch)
+
+    planted = breaks.UpgradeStep(page, "Config(", "Options(", "")
+    check(planted, breaks.UpgradeStep(page, "Options(", "Config(", "name 'Options' is not defined", command))
+    with pytest.raises(AssertionError, match="has failed in another way"):
+        check(planted, breaks.UpgradeStep(page, "Options(", "Config(", "another message", command))
+    with pytest.raises(AssertionError, match="has not failed"):
+        check(breaks.UpgradeStep(page, "Config(", "Config( ", "", command))
+
+
+def test_each_command_that_is_listed_as_broken_is_refused_at_once(reader):
+    for arguments, message in breaks.COMMANDS.items():
+        reader.expect_failure(f"python {arguments}", message)
+
+
+@pytest.mark.parametrize("steps", listed.STEPS, ids=str)
+def test_each_console_command_of_the_manual_prints_its_documented_output(reader, steps):
+    assert fences_of(steps.page, "console")
+    for block in [*blocks_used_by(steps.page), *fences_of(steps.page)]:
+        if block.title:
+            reader.save_block(block)
+        elif block.language == "console":
+            for command, expected in commands_in(block.code):
+                done = reader.shell(command)
+                # In a page's output, `...` stands for any text.
+                pattern = ".*".join(re.escape(part.strip()) for part in reader.here(expected).split("..."))
+                assert bool(done.returncode) == block.must_fail(command), f"$ {command}\n{done.stdout}"
+                assert re.fullmatch(pattern, done.stdout.strip(), re.DOTALL), f"$ {command}\n{done.stdout}"
+
+
+def test_first_host_tutorial_counts_correctly_on_one_node_and_on_three(reader):
+    reader.save_files(listed.FIRST_HOST.page)
+    assert [reader.run("single.py") for _ in range(2)] == ["5\n", "10\n"]
+    for id in (1, 2, 3):
+        reader.start("server.py", id)
+    assert reader.run("add.py", 100) == "100\n"
+
+
+def test_durable_loop_keeps_its_entries_when_all_nodes_are_killed(reader):
+    (program,) = listed.DURABLE_LOOP.blocks()
+    (excerpt,) = listed.EXCERPT_OF_THE_DURABLE_LOOP.blocks()
+    assert indent(excerpt, "    ") in program
+    reader.save("durable.py", program)
+
+    def run_until(count):
+        nodes = [reader.start("durable.py", id) for id in (1, 2, 3)]
+        first, second, third = ([node.stdout.readline() for _ in range(count)] for node in nodes)
+        for node in nodes:
+            node.kill()
+            node.wait()
+        assert first == second == third
+        assert all(re.fullmatch(r"\d+ b'hello from \d'\n", line) for line in first)
+        return first
+
+    assert run_until(1) == run_until(2)[:1]
+
+
+def ask_until_ok(reader, nodes, id, command):
+    """As the function `retry` in the tutorial of the own loop."""
+
+    def ask():
+        assert [node.poll() for node in nodes.values()] == [None] * len(nodes)
+        address = ("127.0.0.1", int(reader.here(f"810{id}")))
+        with suppress(OSError), socket.create_connection(address, SECONDS) as connection:
+            connection.sendall(f"{command}\n".encode())
+            answer = connection.recv(1000).decode()
+            return answer.startswith("ok") and answer
+
+    return blocking_until(ask, every=0.1, explain=lambda: command)
+
+
+def test_ready_loop_tutorial_stores_keys_in_memory_on_disk_and_on_three_nodes(reader):
+    reader.save_files(listed.OWN_LOOP_IN_STEPS.page)
+    assert reader.run("one_node.py").endswith("the state is {'color': 'red'}\n")
+    reader.run("on_disk.py", "color", "red")
+    assert reader.run("on_disk.py", "size", "large").endswith("the state is {'color': 'red', 'size': 'large'}\n")
+    nodes = {id: reader.start("node.py", id, "--first-start") for id in (1, 2, 3)}
+    ask_until_ok(reader, nodes, 1, "set color red")
+    assert ask_until_ok(reader, nodes, 2, "get color") == "ok red\n"
+
+
+def test_ready_loop_tutorial_keeps_its_keys_through_a_member_replacement_and_a_kill(reader):
+    def retry(id, command):
+        return ask_until_ok(reader, nodes, id, command)
+
+    reader.save("node.py", *listed.OWN_LOOP.blocks())
+    nodes = {id: reader.start("node.py", id, "--first-start") for id in (1, 2, 3, 4)}
+    for number in range(1, 21):
+        retry(1, f"set key{number} {number}")
+    assert retry(2, "get key7") == "ok 7\n"
+    retry(1, "add 4")
+    assert retry(4, "get key1") == "ok 1\n"
+    retry(2, "remove 1")
+    retry(4, "set color blue")
+    for node in nodes.values():
+        node.kill()
+        node.wait()
+    nodes = {id: reader.start("node.py", id) for id in (2, 3, 4)}
+    assert (retry(3, "get color"), retry(4, "get key20")) == ("ok blue\n", "ok 20\n")
+
+
+def test_released_own_loop_example_passes_its_simulation_tests(reader):
+    """The manual tells users to copy `examples/own_loop` into their project."""
+    reader.copy("examples/own_loop", "my_store")
+    assert " passed " in reader.run("-m", "pytest", "my_store")
+
+
+def test_copy_of_a_released_grpc_node_runs_the_script_of_its_manual(reader):
+    pytest.importorskip("grpc")
+    reader.copy("examples/grpc_node.py", "grpc_node.py")
+    (script,) = (block for block in fences_of("docs/transport.md") if block.title == "three_nodes.sh")
+    reader.save_block(script)
+    done = reader.shell("bash three_nodes.sh")
+    assert (done.returncode, done.stdout) == (0, "green\n")
+
+
+def test_simulator_fault_and_violation_names_of_the_manual_exist(reader):
+    def names_under(heading):
+        section = text_of("docs/reference/loop-simulator.md").split(f"\n## {heading}\n")[1].split("\n## ")[0]
+        names = re.findall(r"`([\w-]+)`", " ".join(re.findall(r"^\| (`.*?) \|", section, re.MULTILINE)))
+        assert len(names) >= 10
+        return names
+
+    program = "pyraft.examples.own_loop.test_simulation:Simulated"
+    without = ",".join(names_under("Faults"))
+    reader.run("-m", "rafttest", "sim-loop", program, "--seed", 1, "--seconds", 1, "--without", without)
+    source = "".join(path.read_text() for path in Path(rafttest.loop_sim.__file__).parent.rglob("*.py"))
+    assert [name for name in names_under("Checks") if f'"{name}"' not in source] == []
+
+
+def test_worker_example_keeps_its_count_across_a_node_restart(reader):
+    reader.save("shop.py", *listed.WORKER.blocks())
+    for number in (1, 2):
+        node = reader.start("-m", "pyraft", "serve")
+        assert reader.run("shop.py") == f"{number}\nno other process is in here\n"
+        node.kill()
+        node.wait()
+
+
+def test_released_sync_and_async_client_examples_work_with_a_current_service(reader):
+    reader.save_files(listed.CLIENTS.page)
+    reader.save_files(listed.DEPLOYED_CLIENT.page)
+    reader.start("-m", "pyraft", "serve", "shop:app")
+    assert reader.run("worker.py") == reader.run("async_worker.py") == "hello\n"
+    assert reader.run("colour.py", "green") == "green\n"
+
+
+def start_store(reader, key, value):
+    """Start one node of raftexample, and write a key."""
+    flags = reader.here("--id 1 --cluster http://127.0.0.1:9021 --port 9121 --stream-port 9221").split()
+    reader.start("-m", "pyraft.examples.raftexample", *flags)
+    ctl = ("-m", "pyraft.examples.raftexample", "ctl", "--endpoints", reader.here("127.0.0.1:9121"))
+    reader.run(*ctl, "--timeout", SECONDS, "put", key, value)
+
+
+def test_released_store_client_example_writes_to_and_reads_from_current_raftexample(reader):
+    reader.save_files(listed.CLIENTS_OF_THE_STORE.page)
+    start_store(reader, "colour", "green")
+    assert reader.run("store_client.py") == "written at revision 3\nb'round'\n"
+
+
+def test_released_watcher_example_copies_the_keys_of_current_raftexample(reader):
+    reader.save_files(listed.CLIENTS_OF_THE_STORE.page)
+    start_store(reader, "account/alice", "7")
+    assert reader.start("copy_prefix.py").stdout.readline() == "2 {b'account/alice': b'7'}\n"
+
+
+def test_released_pytest_example_for_a_storage_still_passes(reader):
+    reader.save("test_storage.py", *listed.TEST_OF_A_STORAGE.blocks())
+    # Running the file as a program would only define its test, so it goes through pytest.
+    assert " 1 passed " in reader.run("-m", "pytest", "test_storage.py")
+
+
+def test_fragments_call_methods_of_a_group_with_arguments_that_they_take():
+    for block in listed.FRAGMENTS.blocks():
+        (call,) = (node for node in ast.walk(ast.parse(block)) if isinstance(node, ast.Call))
+        method = getattr(pyraft.host.Group, call.func.attr)
+        inspect.signature(method).bind("self", *call.args, **{keyword.arg: keyword for keyword in call.keywords})

@@ -1,0 +1,76 @@
+"""Today's code acts on what a release has noted at a stop or a recovery: `last-stop`, and the dropped nodes."""
+
+import asyncio
+import json
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+from released_code import NEWEST, TODAY, V0_18, cases_since, run
+from waiting import until
+
+from examples.large_state import Words
+from pyraft.host import Host, HostOptions
+from pyraft.host.log.kinds import kind_in
+from pyraft.processes import free_ports
+
+pytestmark = pytest.mark.long
+
+SHOP = Path(__file__).parent / "programs" / "restarted_shop.py"
+
+
+@pytest.mark.parametrize("percent", [19, 21])
+@pytest.mark.parametrize(("writer", "reader"), [*cases_since(V0_18, TODAY), (TODAY, NEWEST)])
+def test_last_stop_of_another_version_shows_a_changed_command_and_only_that(tmp_path, writer, reader, percent):
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    assert run(writer, SHOP, tmp_path, 19, address) == "tax 19\n"
+    assert (tmp_path / "1" / "last-stop").exists()
+    *logged, printed = run(reader, SHOP, tmp_path, percent, address).splitlines()
+    assert printed == f"tax {2 * percent}"
+    assert ["this start has changed Shop.tax," in line for line in logged] == [True] * (percent != 19)
+
+
+WRITE = """if True:
+    import asyncio, pathlib, sys
+    from examples.large_state import Words
+    from pyraft.host import Host, HostOptions
+
+    async def write(folder, founders):
+        each = [HostOptions(cluster="c", node=id, founders=founders, data_dir=folder / str(id)) for id in founders]
+        hosts = [await Host.open(options) for options in each]
+        groups = [await host.open_group("words", Words()) for host in hosts]
+        await groups[0].propose(b"tea milk tea")
+        for host, group in zip(hosts, groups):
+            await group.read()
+        for host in hosts:
+            await host.close()
+
+    asyncio.run(write(pathlib.Path(sys.argv[1]), dict(enumerate(sys.argv[2:], 1))))
+"""
+
+
+@pytest.mark.parametrize("release", cases_since(V0_18))
+def test_node_that_a_release_has_recovered_tells_the_dropped_nodes_to_stop(tmp_path, release):
+    """Nodes 2 and 3 are a majority of the old group. If node 1 forgot that it has dropped them, they would serve on."""
+    founders = {id: f"127.0.0.1:{port}" for id, port in enumerate(free_ports(3), 1)}
+    run(release, "-c", WRITE, tmp_path, *founders.values())
+    run(release, "-m", "pyraft", "recover", tmp_path / "1", "--group=words", "--yes")
+
+    def dropped():
+        with closing(kind_in(tmp_path / "1").open(tmp_path / "1", cluster="c", cluster_id="", node=1)) as log:
+            return json.loads(log.nodes)["dropped"]
+
+    def start(id):
+        return Host.open(HostOptions(cluster="c", node=id, founders=founders, data_dir=tmp_path / str(id)))
+
+    async def scenario():
+        async with await start(1) as first, await start(2) as second, await start(3) as third:
+            recovered = await first.open_group("words", words := Words())
+            lost = [await host.open_group("words", Words()) for host in (second, third)]
+            await until(lambda: all(group.is_removed for group in lost), seconds=60)
+            await recovered.propose(b"tea")
+            assert words.counts == {b"tea": 3, b"milk": 1}
+
+    assert dropped() == [2, 3]
+    asyncio.run(scenario())
+    assert dropped() == [2, 3]
