@@ -101,7 +101,7 @@ def test_each_program_with_an_upgrade_step_fails_at_once_without_it(tmp_path_fac
     ("page", "command"),
     [
         ("docs/short-loops.md", ""),
-        ("docs/testing.md", "python elect.py"),
+        ("docs/reads.md", "python reads.py"),
         ("examples/single_node.py", "python examples/single_node.py"),
     ],
 )
@@ -276,6 +276,7 @@ def test_released_watcher_example_copies_the_keys_of_current_raftexample(reader)
     assert reader.start("copy_prefix.py").stdout.readline() == "2 {b'account/alice': b'7'}\n"
 
 
+@pytest.mark.extended
 def test_released_pytest_example_for_a_storage_still_passes(reader):
     reader.save("test_storage.py", *listed.TEST_OF_A_STORAGE.blocks())
     # Running the file as a program would only define its test, so it goes through pytest.
