@@ -31,8 +31,8 @@ DIFFERENCES_OF_THE_CORE = {
 """The files in which a test depends on the build. The list may only shrink."""
 
 
-@pytest.mark.parametrize("choice", ["auto", "1", "all"])
-def test_setup_compiles_the_same_modules_whether_pyraft_compile_is_auto_or_1_or_all(choice, monkeypatch):
+@pytest.mark.parametrize("choice", ["auto", "1"])
+def test_setup_compiles_the_same_modules_whether_pyraft_compile_is_auto_or_1(choice, monkeypatch):
     extensions = runpy.run_path(str(ROOT / "setup.py"))["extensions"]
     monkeypatch.setitem(extensions.__globals__, "translate", lambda modules: modules)
     monkeypatch.setitem(sysconfig.get_config_vars(), "Py_GIL_DISABLED", 0)

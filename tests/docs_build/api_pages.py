@@ -1,7 +1,7 @@
 """Griffe extensions, loaded by mkdocs.yml, that order the API pages and hide internal members.
 
-Such members have released names without an underscore, so they stay in the code. The filters of mkdocstrings cannot
-hide them, because a filter matches a name in every class: `Host.send` is internal, but `Transport.send` is not.
+Other modules use such members, so their names have no underscore. The filters of mkdocstrings cannot hide them, because
+a filter matches a name in every class.
 """
 
 import runpy

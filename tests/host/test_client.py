@@ -299,7 +299,7 @@ def test_applied_request_with_an_oversized_reply_fails_with_may_still_happen() -
     def answer(connection: int, request: Numbered) -> Numbered:
         if request.kind == Ask.REGISTER:
             return done(connection, request)
-        return Numbered(request.number, Code.REFUSED, b"it was applied, but its answer has 16777217 bytes")
+        return Numbered(request.number, Code.APPLIED, b"it was applied, but its answer has 16777217 bytes")
 
     async def scenario() -> None:
         async with node(answer) as terse, Client([terse.address]) as client:

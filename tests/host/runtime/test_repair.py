@@ -76,13 +76,13 @@ def test_member_with_a_damaged_snapshot_recovers_from_its_only_peer_even_if_that
         await hosts.lead(1)
         await hosts.propose(1, b"first")
         leader, known = hosts.hosts[1], hosts.group(1).status().applied
-        send = leader.send
+        send = leader._transport.send
 
-        def keep_the_commit(group: int, message: Any) -> None:
+        def keep_the_commit(group: int, founding: int, message: Any, delay: float) -> None:
             if message.type not in (MSG_APP, MSG_HEARTBEAT) or message.commit <= known:
-                send(group, message)
+                send(group, founding, message, delay)
 
-        leader.send = keep_the_commit  # type: ignore[method-assign]
+        leader._transport.send = keep_the_commit  # type: ignore[method-assign]
         await hosts.propose(1, b"second")
         await hosts.on(1, hosts.group(1).snapshot())
         hosts.kill(1)

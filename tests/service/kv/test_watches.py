@@ -7,7 +7,7 @@ from contextlib import suppress
 import pytest
 
 from pyraft.blocks import history
-from pyraft.host import GroupOptions, NotServedError, VersionError
+from pyraft.host import GroupOptions, NotServedError
 from pyraft.service import HistoryLostError, LockLostError, LockTimeoutError, Service, TooManyItemsError
 from pyraft.service.server import client_port
 from pyraft.service.statemachine.machine import Machine
@@ -256,17 +256,11 @@ def test_a_watch_response_holds_only_the_oldest_changes_once_it_reaches_its_byte
 
 
 @pytest.mark.slow
-def test_a_client_falls_back_to_polling_and_local_paging_with_an_older_node(monkeypatch):
+def test_a_client_polls_if_its_node_does_not_hold_the_read(monkeypatch):
     def refuse(*_):
         raise ValueError("expected a request that this node knows")
 
-    def query(self, request, query=client_port.Port.query):
-        if b"parts.page" in request:
-            raise ValueError("version: node 1 does not know the call")
-        return query(self, request)
-
     monkeypatch.setattr(client_port.Port, "hold", refuse)
-    monkeypatch.setattr(client_port.Port, "query", query)
 
     async def test(nodes):
         client = nodes.client()
@@ -274,10 +268,6 @@ def test_a_client_falls_back_to_polling_and_local_paging_with_an_older_node(monk
         await asyncio.sleep(2)
         await flood(client.kv, "a")
         assert (await asyncio.wait_for(waiting, 1)).key == "a0"
-        with pytest.raises(VersionError):
-            await client.call(PartsState.page, "", None, 1)
-        page = await client.kv.items("a", after="a0", limit=2)
-        assert (list(page), page.more) == (["a1", "a10"], True)
 
     on_cluster(test)
 

@@ -302,6 +302,7 @@ def test_a_new_cluster_of_mixed_releases_begins_at_the_protocol_version_that_all
         assert [one.node.level for one in nodes] == [2, 2, 2]
 
     monkeypatch.setattr(virtual, "LEVELS", replace(LEVELS, newest=2))
+    monkeypatch.setattr("pyraft.service.statemachine.protocol_versions.COMMON_LEVEL", 1)
     monkeypatch.setattr(Machine, "__init__", make_older_once)
     run(main())
 
