@@ -6,7 +6,6 @@ The changelog needs an upgrade step for each row. A row that breaks nothing fail
 from dataclasses import dataclass
 
 API: dict[str, str] = {
-    "examples.raftexample.store.Store.is_new": "public object was removed",
     "pyraft.host.Host.announce": "public object was removed",
     "pyraft.host.Host.announced": "public object was removed",
     "pyraft.host.Host.forget_peer": "public object was removed",

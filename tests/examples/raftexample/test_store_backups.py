@@ -18,7 +18,6 @@ from examples.raftexample.client import Client, UnavailableError
 from examples.raftexample.ctl import backup_file, main
 from examples.raftexample.lost_revisions import note_origin, was_recovered
 from examples.raftexample.revisions import revision_beyond
-from examples.raftexample.store.contents import FIRST_REVISION
 from pyraft.host.recovery import recover
 from pyraft.user_input import InputError
 
@@ -113,7 +112,7 @@ def test_restore_of_an_invalid_backup_exits_3_and_leaves_the_store_unchanged(tmp
             file.write_bytes(data)
             code, said = ctl(cluster, "restore", file)
             assert (code, words in said, said.count("\n")) == (3, True, 1), said
-        assert cluster.nodes[1].store.revision == FIRST_REVISION
+        assert cluster.nodes[1].store.is_new
 
 
 @pytest.mark.slow
@@ -122,7 +121,7 @@ def test_restore_of_an_empty_file_succeeds_and_warns_that_nothing_was_restored(t
     with StoreCluster(tmp_path, 1) as cluster:
         code, said = ctl(cluster, "restore", file)
         assert (code, said.count("warning"), "nothing was restored" in said) == (0, 1, True)
-        assert cluster.nodes[1].store.revision == FIRST_REVISION
+        assert cluster.nodes[1].store.is_new
 
 
 @pytest.mark.long
@@ -158,7 +157,7 @@ def test_restore_with_a_member_down_fails_and_suggests_the_reuse_revisions_flag(
         code, said = ctl(cluster, "restore", file)
         assert (code, "members 3 do not answer" in said, "--reuse-revisions" in said) == (3, True, True)
         assert ask(cluster, "POST", "/-/revision?to=99") in (409, 503)
-        assert cluster.nodes[1].store.revision == FIRST_REVISION
+        assert cluster.nodes[1].store.is_new
         assert ctl(cluster, "restore", file, "--reuse-revisions") == (0, "4 keys\n")
 
 
