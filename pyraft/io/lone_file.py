@@ -4,10 +4,12 @@ NAME, NAME-wal      the database (`pyraft.io.log_file`)
 NAME-snapshot-N     the data of a large snapshot (`pyraft.io.snapshot_files`)
 NAME-synced         the mark, which counts synced commits (`pyraft.host.log.directory`)
 NAME-lock           locked while a process uses the log
+NAME-forming        a new database until it is complete (`pyraft.io.file_format`)
 """
 
 from __future__ import annotations
 
+import stat
 from pathlib import Path
 from typing import Final
 
@@ -15,8 +17,7 @@ from pyraft.host.base import forks
 from pyraft.host.log.directory import LogPlace, decode_mark, lock_file, make_directory, write_empty_mark
 from pyraft.util import native
 
-_MODE: Final = 0o644
-"""Permissions of the mark and lock files, which hold only numbers. SQLite uses the same for the database."""
+_PRIVATE: Final = 0o600
 
 
 class LoneFile(LogPlace):
@@ -28,12 +29,19 @@ class LoneFile(LogPlace):
         make_directory(self.path)
         native.check_path_length(self.side_file("snapshot-000000"))
         with forks.NO_FORK:
-            self._lock_fd = lock_file(self.side_file("lock"), _MODE)
+            self._lock_fd = lock_file(self.side_file("lock"), self.mode(), writes_pid=False)
             forks.hold(self, self._lock_fd)
 
     def side_file(self, suffix: str) -> Path:
         """Return the path of NAME-`suffix`."""
         return self.database.with_name(f"{self.database.name}-{suffix}")
+
+    def mode(self) -> int:
+        """Return the permissions for a new file: those of the database, or the owner's alone if there is none yet."""
+        try:
+            return stat.S_IMODE(self.database.stat().st_mode) | _PRIVATE
+        except FileNotFoundError:
+            return _PRIVATE
 
     def mark_bytes(self) -> bytes:
         """Return the raw contents of the mark file, or empty bytes if it is missing."""
@@ -48,7 +56,7 @@ class LoneFile(LogPlace):
 
     def reset_mark(self) -> None:
         """Replace the mark file with one whose commit count is 0."""
-        write_empty_mark(self._mark_path, self.side_file("synced-new"), _MODE)
+        write_empty_mark(self._mark_path, self.side_file("synced-new"), self.mode())
 
     def open_mark(self) -> int:
         """Open the mark file for writing, and return its commit count. Raises DataDirectoryError, and OSError."""
