@@ -6,7 +6,7 @@ raised.
 """
 
 from enum import Enum
-from typing import Any
+from typing import Any, NoReturn
 
 
 def reduce_error(error: BaseException) -> tuple[Any, ...]:
@@ -114,3 +114,8 @@ def with_cause(error: BaseException, cause: BaseException | None) -> BaseExcepti
     """Set `error.__cause__` and return the error. Compiled modules need this because mypyc drops `raise ... from`."""
     error.__cause__ = cause
     return error
+
+
+def refuse_type(name: str, value: object, expected: str) -> NoReturn:
+    """Raise TypeError in the interpreted build. The compiled one has refused the value before it gets here."""
+    raise TypeError(f"{name} is {type(value).__name__}; expected {expected}, so convert it first")
