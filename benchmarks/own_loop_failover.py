@@ -57,6 +57,7 @@ def longest_write(home: Path, signal_number: int) -> float:
         nodes = []
         for place, port in enumerate(ports[:3]):
             flags = [f"--id={place + 1}", f"--cluster={cluster}", f"--port={port}", f"--data-dir={home / str(place)}"]
+            flags.append("--first-start")
             log = stack.enter_context((home / f"{place}.log").open("w"))
             node = subprocess.Popen([sys.executable, "-m", "examples.own_loop", *flags], cwd=ROOT, stderr=log)
             nodes.append(stack.enter_context(node))

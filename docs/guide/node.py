@@ -126,7 +126,7 @@ async def serve_client(replica, reader, writer):
 
 async def main(node_id, first_start):
     path = f"node-{node_id}.db"
-    with SqliteStorage(path, create=first_start, strict=True) as storage:
+    with SqliteStorage(path, create=first_start) as storage:
         node = create_node(node_id, storage)
         async with Transport(node, group="demo", peers=ADDRESSES) as transport:
             replica = Replica(node, storage, transport)

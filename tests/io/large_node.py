@@ -15,7 +15,7 @@ from raftpb import ConfChange, ConfChangeType, EntryType, decode_change
 
 BLOCK = 1 << 20
 NODE_ID, STATE_MIB, *PORTS = map(int, sys.argv[1:])
-log = SqliteStorage(f"node-{NODE_ID}.db")
+log = SqliteStorage(f"node-{NODE_ID}.db", create=True)
 node = RawNode(Config(id=NODE_ID, storage=log))
 if NODE_ID <= 3:
     node.bootstrap([Peer(1), Peer(2), Peer(3)])

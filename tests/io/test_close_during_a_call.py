@@ -19,7 +19,7 @@ def save(storage, index):
 
 
 def with_an_entry(path):
-    storage = SqliteStorage(path)
+    storage = SqliteStorage(path, create=True)
     save(storage, 1)
     return storage
 
@@ -80,6 +80,6 @@ def test_storage_subclass_closed_inside_another_storages_call_releases_its_file_
         def close(self):
             super().close()
 
-    storage = Subclass(tmp_path / "log")
+    storage = Subclass(tmp_path / "log", create=True)
     with_an_entry(":memory:").keep_snapshot(1, MEMBERS, iter(storage.close, None))
     SqliteStorage(tmp_path / "log").close()

@@ -55,10 +55,11 @@ def test_sole_voter_is_reelected_after_removing_its_peers_and_losing_unsynced_wr
 ):
     with ExitStack() as stack:
 
-        def start(id, directory):
-            return RawNode(Config(id=id, storage=stack.enter_context(SqliteStorage(directory / "raft.db"))))
+        def start(id, directory, create=False):
+            storage = stack.enter_context(SqliteStorage(directory / "raft.db", create=create))
+            return RawNode(Config(id=id, storage=storage))
 
-        nodes = {id: start(id, tmp_path / str(id)) for id in range(1, size + 1)}
+        nodes = {id: start(id, tmp_path / str(id), create=True) for id in range(1, size + 1)}
         for node in nodes.values():
             node.bootstrap([Peer(id) for id in nodes])
         run_ticks(nodes, 1, defer_commit=defer_commit)

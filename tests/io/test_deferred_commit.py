@@ -36,7 +36,7 @@ class Leader:
 
     def __init__(self, path, **options):
         self.path = path
-        self.storage = SqliteStorage(path)
+        self.storage = SqliteStorage(path, create=True)
         self.node = RawNode(Config(id=1, storage=self.storage, **options))
         self.node.bootstrap([Peer(1), Peer(2)])
         self.storage.save(Ready(hard_state=HardState(1, 0, 0), entries=[FIRST]))
@@ -138,7 +138,7 @@ def test_hard_state_with_a_new_vote_is_written_without_deferral(play):
 
 
 def test_new_term_with_the_same_vote_is_written_at_once(tmp_path):
-    with SqliteStorage(tmp_path / "node" / "raft.db") as storage:
+    with SqliteStorage(tmp_path / "node" / "raft.db", create=True) as storage:
         for term in (1, 2):
             storage.save(Ready(hard_state=HardState(term, 3, 0), must_sync=True), defer_commit=True)
         with SqliteStorage(shutil.copytree(tmp_path / "node", tmp_path / "killed") / "raft.db") as killed:

@@ -48,7 +48,7 @@ def test_old_mark_with_a_wrong_checksum_does_not_prevent_the_conversion(format, 
 def test_lost_old_file_is_not_replaced_by_a_new_one_while_its_mark_remains(tmp_path):
     write_old(tmp_path, 1).unlink()
     with pytest.raises(StorageDamagedError, match="see log-synced"):
-        SqliteStorage(tmp_path / "log")
+        SqliteStorage(tmp_path / "log", create=True)
 
 
 def test_old_file_that_another_connection_has_read_is_refused_without_a_report_of_its_conversion(tmp_path, caplog):

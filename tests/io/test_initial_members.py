@@ -5,10 +5,12 @@ from contextlib import AsyncExitStack
 from itertools import product
 
 import pytest
+from scripted_peer import ME, greet, heartbeat, running, virtual
 from waiting import until
 
 from examples.own_loop.startup import running_node
 from pyraft import MemoryStorage
+from pyraft.host.net.frames import Kind
 from pyraft.io.initial_members import InitialMembers, OwnMembers
 from pyraft.processes import free_ports
 from raftpb import (
@@ -21,6 +23,7 @@ from raftpb import (
     Snapshot,
     SnapshotMetadata,
     encode_conf_change,
+    encode_message,
 )
 
 REPORT = "has the initial members"
@@ -88,6 +91,23 @@ def test_initial_member_list_read_from_a_snapshot_counts_as_complete_only_on_a_b
     assert own.get() == InitialMembers(frozenset({1, 2}), is_complete=start == "bootstrap")
 
 
+@pytest.mark.parametrize(("theirs", "is_refused"), [({2, ME}, False), (set(), False), ({2}, True), ({2, 3, ME}, True)])
+@virtual
+async def test_messages_of_a_peer_with_other_initial_members_do_not_reach_the_node(theirs, is_refused, caplog):
+    storage = MemoryStorage()
+    changes = [encode_conf_change(ConfChange(ConfChangeType.ConfChangeAddNode, id)) for id in (2, ME)]
+    storage.append([Entry(EntryType.EntryConfChange, 1, index, data) for index, data in enumerate(changes, 1)])
+    storage.set_hard_state(HardState(1, 0, 2))
+    async with running(storage) as (node, _):
+        peer = await greet()
+        for ids in (theirs, {2, ME}):  # A second list does not lift the refusal.
+            await peer.say(Kind.PING, InitialMembers(frozenset(ids), is_complete=bool(ids)).encode())
+            await peer.say(Kind.MESSAGES, encode_message(heartbeat(ME, 2)))
+        assert len(node.received) == (0 if is_refused else 2)
+        assert not peer.is_dropped
+    assert (REPORT in caplog.text) is is_refused
+
+
 def addresses(count):
     return {id: f"127.0.0.1:{port}" for id, port in enumerate(free_ports(count), 1)}
 
@@ -100,7 +120,7 @@ def test_example_application_logs_both_lists_if_its_nodes_start_with_different_i
         async with AsyncExitStack() as stack:
             for id, ids in enumerate(lists, 1):
                 listed = {one: cluster[one] for one in ids}
-                node = await stack.enter_async_context(running_node(id, listed, tmp_path / str(id)))
+                node = await stack.enter_async_context(running_node(id, listed, tmp_path / str(id), first_start=True))
             await until(lambda: node.raft.storage.first_index() > 1, seconds=10)
             node.raft.campaign()  # The last node connects before there is a leader.
             await until(lambda: REPORT in caplog.text, seconds=20)
@@ -116,12 +136,12 @@ def test_example_application_logs_no_initial_members_mismatch_after_a_join_and_a
     founders = {id: cluster[id] for id in (1, 2)}
 
     async def main():
-        async with running_node(1, founders, tmp_path / "1") as one:
-            async with running_node(2, founders, tmp_path / "2"):
+        async with running_node(1, founders, tmp_path / "1", first_start=True) as one:
+            async with running_node(2, founders, tmp_path / "2", first_start=True):
                 await until(lambda: one.applied > 2, seconds=20)
             async with (
                 running_node(2, founders, tmp_path / "2"),
-                running_node(3, cluster, tmp_path / "3", join=True) as three,
+                running_node(3, cluster, tmp_path / "3", join=True, first_start=True) as three,
             ):
                 await until(lambda: one.raft.basic_status().soft_state.leader, seconds=20)
                 await one.add_member(3, cluster[3])

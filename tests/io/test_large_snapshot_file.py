@@ -18,14 +18,14 @@ MIB = 1 << 20
 
 @pytest.fixture
 def log(tmp_path):
-    with SqliteStorage(tmp_path / "log") as log:
+    with SqliteStorage(tmp_path / "log", create=True) as log:
         save(log, 1, 5)
         yield log
 
 
 @pytest.fixture
 def leader(tmp_path):
-    with SqliteStorage(tmp_path / "log") as storage:
+    with SqliteStorage(tmp_path / "log", create=True) as storage:
         yield Leader(storage, lambda storage: RawNode(Config(id=1, storage=storage)))
 
 

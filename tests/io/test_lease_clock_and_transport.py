@@ -95,7 +95,7 @@ async def as_an_aio_node(member):
 @pytest.mark.parametrize("drive", [by_hand, in_a_ready_loop, as_an_aio_node])
 @pytest.mark.parametrize("is_wrapped", [True, False])
 @virtual
-async def test_forwarded_read_is_stale_and_warned_of_only_without_the_wrapper(network, drive, is_wrapped, caplog):
+async def test_forwarded_read_is_not_answered_by_the_lease_of_a_paused_leader(network, drive, is_wrapped):
     members = [Member(network, id, drive, is_wrapped) for id in PEERS]
     learner = members[-1]
 
@@ -115,5 +115,4 @@ async def test_forwarded_read_is_stale_and_warned_of_only_without_the_wrapper(ne
         learner.node.read_index(b"after the new write")
         await asyncio.sleep(0.1)
     await asyncio.sleep(1)
-    assert learner.answers[1:] == ([] if is_wrapped else [b"old"])
-    assert ("can be stale" in caplog.text) is not is_wrapped
+    assert learner.answers[1:] == []

@@ -73,7 +73,8 @@ async def test_restarted_node_tells_only_what_its_log_proves_about_the_initial_m
 async def test_different_list_of_a_peer_is_logged_only_if_it_is_valid_and_this_node_has_one(
     caplog, ours, theirs, is_logged
 ):
-    async with running(log(ours, [(EntryType.EntryNormal, 2)])):
+    storage = log(ours, [(EntryType.EntryNormal, 2)], snapshot=None if ours else ConfState((1, 3)))
+    async with running(storage):
         peer = await greet()
         await peer.say(Kind.PING, theirs)
         assert ("initial members" in caplog.text, peer.is_dropped) == (is_logged, False)

@@ -55,7 +55,7 @@ class Leader:
 
 @pytest.fixture
 def start(tmp_path):
-    with SqliteStorage(tmp_path / "log") as storage:
+    with SqliteStorage(tmp_path / "log", create=True) as storage:
         yield lambda make_node=lambda storage: RawNode(Config(id=1, storage=storage)): Leader(storage, make_node)
 
 

@@ -39,7 +39,7 @@ class Unmapped(sqlite3.Connection):
 def folder(tmp_path, monkeypatch):
     """Has a log of one entry in `stopped`, and one in `killed`."""
     monkeypatch.setattr(sqlite3, "connect", partial(sqlite3.connect, factory=Unmapped))
-    with SqliteStorage(tmp_path / "stopped" / "log") as storage:
+    with SqliteStorage(tmp_path / "stopped" / "log", create=True) as storage:
         entry = Entry(term=1, index=1, data=b"precious")
         storage.save(Ready(entries=[entry], hard_state=HardState(1, 1, 1), must_sync=True))
         shutil.copytree(tmp_path / "stopped", tmp_path / "killed")
@@ -79,4 +79,4 @@ def test_check_is_not_repeated_after_another_error(folder, monkeypatch):
 def test_error_names_a_file_system_that_cannot_sync_a_directory(tmp_path, monkeypatch):
     monkeypatch.setattr(os, "fsync", Mock(side_effect=OSError(errno.EINVAL, "Invalid argument")))
     with pytest.raises(StorageError, match=r"cannot sync .*; use a local disk"):
-        SqliteStorage(tmp_path / "new" / "log")
+        SqliteStorage(tmp_path / "new" / "log", create=True)

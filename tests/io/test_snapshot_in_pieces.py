@@ -42,7 +42,7 @@ def start(tmp_path):
     storages = []
 
     def start(path=tmp_path / "log", **options):
-        storages.append(SqliteStorage(path, **options))
+        storages.append(SqliteStorage(path, create=True, **options))
         node = RawNode(Config(id=1, storage=storages[-1], max_entry_size=0))
         node.bootstrap([Peer(1)])
         settle(node)
@@ -280,7 +280,7 @@ def test_snapshot_is_due_when_the_log_reaches_a_multiple_of_the_snapshot_size(st
 @pytest.mark.parametrize(("value", "error"), [(-1, ValueError), (float("nan"), ValueError), ("1", TypeError)])
 def test_invalid_log_per_snapshot_is_refused_before_a_file_is_made(tmp_path, value, error):
     with pytest.raises(error, match="log_per_snapshot"):
-        SqliteStorage(tmp_path / "log", log_per_snapshot=value)
+        SqliteStorage(tmp_path / "log", log_per_snapshot=value, create=True)
     assert list(tmp_path.iterdir()) == []
 
 
@@ -294,7 +294,7 @@ class InPieces(SqliteStorage):
 
 
 def open_in_pieces(directory):
-    return InPieces(directory / "raft.db")
+    return InPieces(directory / "raft.db", create=not (directory / "raft.db").exists())
 
 
 @pytest.mark.long

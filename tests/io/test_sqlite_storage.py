@@ -64,16 +64,20 @@ class KeepingInFiles(Keeping):
             super().keep_snapshot(index, conf_state, data)
 
 
+def open_or_create(kind, directory):
+    return kind(directory / "raft.db", create=not (directory / "raft.db").exists())
+
+
 def open_keeping_in_files(directory):
-    return KeepingInFiles(directory / "raft.db")
+    return open_or_create(KeepingInFiles, directory)
 
 
 def open_keeping(directory):
-    return Keeping(directory / "raft.db")
+    return open_or_create(Keeping, directory)
 
 
 def open_without_sync(directory):
-    return NeverSyncs(directory / "raft.db")
+    return open_or_create(NeverSyncs, directory)
 
 
 @pytest.mark.slow
@@ -103,7 +107,7 @@ def test_synced_writes_survive_many_simulated_power_failures(open_storage, seed)
 
 class WrongOnceReopened(SqliteStorage):
     def __init__(self, directory):
-        super().__init__(directory / "raft.db")
+        super().__init__(directory / "raft.db", create=not (directory / "raft.db").exists())
         self.is_reopened = self.last_index() > 0
 
 
@@ -128,7 +132,7 @@ def test_crash_check_detects_wrong_reads_after_reopening(wrong, text):
 
 
 def test_save_sets_sqlite_synchronous_to_full_only_for_a_ready_with_must_sync(tmp_path):
-    with SqliteStorage(tmp_path / "log") as log:
+    with SqliteStorage(tmp_path / "log", create=True) as log:
         for must_sync, level in ((False, 1), (True, 2)):
             log.save(Ready(hard_state=HardState(1, 0, 0), must_sync=must_sync))
             assert log._file._log._connection.execute("PRAGMA synchronous").fetchone() == (level,)
@@ -136,7 +140,7 @@ def test_save_sets_sqlite_synchronous_to_full_only_for_a_ready_with_must_sync(tm
 
 @pytest.mark.slow
 def test_the_write_ahead_log_does_not_grow_for_ever(tmp_path):
-    with SqliteStorage(tmp_path / "log") as log:
+    with SqliteStorage(tmp_path / "log", create=True) as log:
         for index in range(1, 21):
             log.save(Ready(entries=[Entry(EntryType.EntryNormal, 1, index, bytes(2**20))]))
         assert (tmp_path / "log-wal").stat().st_size < 8 * 2**20
@@ -155,7 +159,7 @@ def test_the_write_ahead_log_does_not_grow_for_ever(tmp_path):
     ],
 )
 def test_opening_a_corrupted_database_raises_an_error_naming_the_damage(damage, error, text, tmp_path):
-    with SqliteStorage(tmp_path / "log") as log:
+    with SqliteStorage(tmp_path / "log", create=True) as log:
         fill(log)
     with closing(sqlite3.connect(tmp_path / "log", isolation_level=None)) as db:
         db.execute(damage)
@@ -165,7 +169,7 @@ def test_opening_a_corrupted_database_raises_an_error_naming_the_damage(damage, 
 
 
 def test_corrupted_write_ahead_log_raises_storage_damaged_error_on_open(tmp_path):
-    with SqliteStorage(tmp_path / "a" / "log") as log:
+    with SqliteStorage(tmp_path / "a" / "log", create=True) as log:
         fill(log)
         shutil.copytree(tmp_path / "a", tmp_path / "b")
     wal = tmp_path / "b" / "log-wal"
@@ -176,7 +180,7 @@ def test_corrupted_write_ahead_log_raises_storage_damaged_error_on_open(tmp_path
 
 @pytest.mark.slow
 def test_open_storage_file_is_locked_against_a_second_open(tmp_path):
-    with SqliteStorage(tmp_path / "log"):
+    with SqliteStorage(tmp_path / "log", create=True):
         with pytest.raises(StorageLockedError, match=r"close\(\)"):
             SqliteStorage(tmp_path / "log")
         code = "import pyraft.io; pyraft.io.SqliteStorage('log')"
@@ -189,7 +193,7 @@ def test_open_storage_file_is_locked_against_a_second_open(tmp_path):
 @pytest.mark.posix
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 def test_forked_child_cannot_use_the_parents_storage(tmp_path):
-    with SqliteStorage(tmp_path / "log") as log:
+    with SqliteStorage(tmp_path / "log", create=True) as log:
         if (child := os.fork()) == 0:
             try:
                 log.close()
@@ -203,7 +207,7 @@ def test_forked_child_cannot_use_the_parents_storage(tmp_path):
 
 
 def test_failed_write_makes_reads_and_saves_fail_until_reopened(tmp_path):
-    with SqliteStorage(tmp_path / "log") as log:
+    with SqliteStorage(tmp_path / "log", create=True) as log:
         fill(log)
         log._file._log._connection.execute("PRAGMA max_page_count = 1")
         with pytest.raises(StorageError, match="full"):
@@ -216,7 +220,7 @@ def test_failed_write_makes_reads_and_saves_fail_until_reopened(tmp_path):
 
 
 def test_reads_do_not_wait_for_a_write(tmp_path):
-    with SqliteStorage(tmp_path / "log") as log:
+    with SqliteStorage(tmp_path / "log", create=True) as log:
         fill(log)
         writing, read = Event(), Event()
         log._file._log._connection.set_trace_callback(lambda sql: sql == "COMMIT" and (writing.set(), read.wait(20)))
@@ -230,7 +234,7 @@ def test_reads_do_not_wait_for_a_write(tmp_path):
 
 
 def test_invalid_arguments_raise_and_leave_the_log_and_snapshot_unchanged(tmp_path):
-    with SqliteStorage(tmp_path / "log") as log:
+    with SqliteStorage(tmp_path / "log", create=True) as log:
         fill(log)
         for error, call in [
             (TypeError, lambda: log.save([])),
@@ -275,7 +279,7 @@ def received(index, term=1, data=b"received"):
     ids=["large id", "twice", "lower commit", "snapshot within", "snapshot of another term", "snapshot twice", "empty"],
 )
 def test_reopened_storage_returns_the_saved_log_and_hard_state(readies, last, hard_state, tmp_path):
-    with SqliteStorage(tmp_path / "log") as log:
+    with SqliteStorage(tmp_path / "log", create=True) as log:
         fill(log)
         for ready in readies:
             log.save(ready)
@@ -287,7 +291,7 @@ def test_reopened_storage_returns_the_saved_log_and_hard_state(readies, last, ha
 
 @pytest.mark.parametrize("index", [0, 1])
 def test_initial_state_returns_the_snapshot_conf_state_when_no_hard_state_was_saved(index, tmp_path):
-    with SqliteStorage(tmp_path / "log") as log:
+    with SqliteStorage(tmp_path / "log", create=True) as log:
         log.save(Ready(snapshot=received(index, term=index)))
         log.save(Ready(entries=entries(index + 1, 3)))
     with SqliteStorage(tmp_path / "log") as log:
@@ -342,19 +346,11 @@ def test_storage_saves_and_snapshots_a_node_driven_by_a_ready_loop():
 @pytest.mark.parametrize("suffix", ["", "-wal", "-synced"])
 @pytest.mark.posix
 def test_nothing_is_saved_to_a_file_that_was_deleted(suffix, tmp_path):
-    with SqliteStorage(tmp_path / "log") as log:
+    with SqliteStorage(tmp_path / "log", create=True) as log:
         fill(log)
         (tmp_path / f"log{suffix}").unlink()
         with pytest.raises(StorageError, match="was deleted or renamed while it was in use"):
             log.save(Ready(entries=entries(6, 6)))
-
-
-def test_missing_file_is_refused_when_create_is_false(tmp_path):
-    with pytest.raises(StorageError, match="one with a new id"):
-        SqliteStorage(tmp_path / "log", create=False)
-    assert list(tmp_path.iterdir()) == []
-    SqliteStorage(tmp_path / "log").close()
-    SqliteStorage(tmp_path / "log", create=False).close()
 
 
 def test_snapshot_of_unsaved_entries_raises_an_error_naming_save():

@@ -158,7 +158,7 @@ def test_follower_one_entry_beyond_the_snapshots_size_keeps_its_entries_only_wit
 
 
 def test_new_snapshot_stays_on_the_disk_if_the_waiting_follower_can_now_catch_up_from_the_log(tmp_path):
-    with SqliteStorage(tmp_path / "log") as log:
+    with SqliteStorage(tmp_path / "log", create=True) as log:
         leader = reading.Leader(log, lambda log: RawNode(Config(id=1, storage=log)))
         log.read_snapshots_with(reading.ManualPool().submit)
         assert leader.answer_heartbeat() == []

@@ -41,7 +41,7 @@ def test_asynchronous_write_without_must_sync_is_synced_if_it_commits_a_membersh
     tmp_path, request, defer_commit
 ):
     synced = request.getfixturevalue("syncs")
-    with SqliteStorage(tmp_path / "1" / "log") as first, SqliteStorage(":memory:") as second:
+    with SqliteStorage(tmp_path / "1" / "log", create=True) as first, SqliteStorage(":memory:") as second:
         logs = {1: first, 2: second}
         nodes = {id: RawNode(Config(id=id, storage=log, async_storage_writes=True)) for id, log in logs.items()}
         for node in nodes.values():
@@ -75,7 +75,7 @@ def after_kill(path):
 )
 def test_deferred_commit_index_is_written_only_with_a_write_that_needs_the_disk(tmp_path, write, found):
     path = tmp_path / "node" / "log"
-    with SqliteStorage(path) as log:
+    with SqliteStorage(path, create=True) as log:
         log.save(Ready(hard_state=HardState(1, 1, 0), entries=entries(1, 1)))
         log.save(Ready(hard_state=HardState(1, 1, 1)), defer_commit=True)
         log.save(Ready())

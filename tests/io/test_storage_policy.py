@@ -16,7 +16,7 @@ class Leader:
     """A sole voter on a SqliteStorage, with a first snapshot of `state_bytes`."""
 
     def __init__(self, state_bytes=0, path=":memory:", **options):
-        self.log = SqliteStorage(path, **options)
+        self.log = SqliteStorage(path, create=True, **options)
         self.node = RawNode(Config(id=1, storage=self.log, random=Random(1), max_entry_size=2 * MIB))
         self.node.bootstrap([Peer(1)])
         self.work()

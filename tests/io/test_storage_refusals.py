@@ -16,7 +16,7 @@ MEMBERS = ConfState([1])
 
 
 def test_refused_save_changes_neither_the_open_storage_nor_its_file(tmp_path):
-    with SqliteStorage(tmp_path / "log") as log:
+    with SqliteStorage(tmp_path / "log", create=True) as log:
         fill(log)
         log.save(Ready(hard_state=HardState(2, 1, 4)))
         before = contents(log)
@@ -86,7 +86,7 @@ from pyraft import MisuseError, Ready
 from pyraft.io import SqliteStorage
 from raftpb import Entry
 
-log = SqliteStorage(sys.argv[1])
+log = SqliteStorage(sys.argv[1], create=True)
 log.save(Ready(entries=[Entry(term=1, index=1)]))
 if os.fork() == 0:
     log.close()

@@ -20,7 +20,7 @@ MANY_MEMBERS = ConfState(range(1, 5000))
 @pytest.fixture
 def path(tmp_path):
     """A closed storage with the entries 1 to 5."""
-    with SqliteStorage(tmp_path / "live" / "log") as log:
+    with SqliteStorage(tmp_path / "live" / "log", create=True) as log:
         save(log, 1, 5)
     return tmp_path / "live" / "log"
 
@@ -51,7 +51,7 @@ def test_directory_in_place_of_the_file_is_refused_and_nothing_is_created(tmp_pa
 def test_system_error_at_opening_is_raised_as_a_storage_error_with_its_cause(tmp_path):
     (tmp_path / "log-lock").mkdir()
     with pytest.raises(StorageError, match="cannot open") as refusal:
-        SqliteStorage(tmp_path / "log")
+        SqliteStorage(tmp_path / "log", create=True)
     assert isinstance(refusal.value.__cause__, OSError)
 
 
@@ -100,7 +100,7 @@ def test_files_of_a_killed_node_have_its_last_vote_and_its_owner(path, tmp_path)
         claim(log)
         log.save(Ready(hard_state=HardState(2, 3, 5), must_sync=True))
         shutil.copytree(path.parent, tmp_path / "killed", ignore=shutil.ignore_patterns("log-lock"))
-    with SqliteStorage(tmp_path / "killed" / "log", strict=True) as log:
+    with SqliteStorage(tmp_path / "killed" / "log") as log:
         assert log.initial_state()[0] == HardState(2, 3, 5)
         with pytest.raises(StorageMismatchError):
             log.claim(2, "users")
@@ -134,7 +134,7 @@ def test_claim_or_snapshot_that_the_database_refuses_stops_the_storage_until_it_
             with pytest.raises(StorageError, match="a write has failed"):
                 call(log)
         connections[-1].execute("PRAGMA query_only = OFF")
-    with SqliteStorage(path, strict=True) as log:
+    with SqliteStorage(path) as log:
         log.claim(2, "orders")
         assert (log.first_index(), log.last_index(), log.snapshot().data) == (1, 5, b"")
 
@@ -159,7 +159,7 @@ def test_close_after_a_snapshot_has_found_the_disk_full_writes_the_deferred_comm
 
 
 def test_strict_storage_in_memory_refuses_a_second_owner():
-    with SqliteStorage(":memory:", strict=True) as log:
+    with SqliteStorage(":memory:") as log:
         claim(log)
         with pytest.raises(StorageMismatchError):
             log.claim(2, "users")

@@ -26,6 +26,7 @@ class Processes:
         self.http_ports = dict(enumerate(ports[::2], 1))
         self.raft_ports = dict(enumerate(ports[1::2], 1))
         self.running = {}
+        self.have_run = set()
 
     def __enter__(self):
         return self
@@ -43,10 +44,14 @@ class Processes:
         path = self.directory / f"{id}.log"
         return path.read_text() if path.exists() else ""
 
-    def spawn(self, id, *flags, module="examples.own_loop", cwd=SOURCE.parents[1]):
+    def spawn(self, id, *flags, first_start=None, module="examples.own_loop", cwd=SOURCE.parents[1]):
+        """By default, only the first process of each node gets `--first-start`."""
         cluster = ",".join(map(self.url, range(1, max(id, self.size) + 1)))
         command = [sys.executable, "-m", module, "--id", id, "--cluster", cluster, "--port", self.http_ports[id]]
         command += ["--data-dir", self.directory / f"data-{id}", *self.flags, *flags]
+        if id not in self.have_run if first_start is None else first_start:
+            command.append("--first-start")
+        self.have_run.add(id)
         if id > self.size:
             command.append("--join")
         with (self.directory / f"{id}.log").open("a") as log:

@@ -26,10 +26,10 @@ def test_the_event_loop_runs_while_a_received_snapshot_is_saved(tmp_path, monkey
             save(storage, ready, **options)
 
         monkeypatch.setattr(SqliteStorage, "save", save_after_a_turn_of_the_loop)
-        async with running_node(1, {1: cluster[1]}, tmp_path / "1", snapshot_entries=1) as leader:
+        async with running_node(1, {1: cluster[1]}, tmp_path / "1", snapshot_entries=1, first_start=True) as leader:
             await leader.put(b"key", b"value")
             await until(lambda: leader.raft.config.storage.first_index() > 1)
-            async with running_node(2, cluster, tmp_path / "2", join=True) as member:
+            async with running_node(2, cluster, tmp_path / "2", join=True, first_start=True) as member:
                 await leader.add_member(2, cluster[2])
                 assert await member.get(b"key") == b"value"
 
