@@ -1,4 +1,4 @@
-# `pre-commit install` once; the tools are those of `.venv`, so that their versions stand in one place.
+# `pre-commit install` once; the tools are those of `build/venv`, so that their versions stand in one place.
 repos:
   - repo: local
     hooks:

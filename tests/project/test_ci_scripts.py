@@ -4,6 +4,7 @@ import os
 import re
 import shutil
 import subprocess
+import sys
 import tomllib
 from pathlib import Path
 
@@ -64,12 +65,23 @@ def test_an_unknown_extended_step_is_refused_before_any_step_runs(tmp_path):
 
 
 @pytest.mark.skipif(not shutil.which("make"), reason="needs make")
-@pytest.mark.parametrize(("packages", "installs"), [("aiohttp pytest", 0), ("aiohttp", 1), ("", 2)])
-@pytest.mark.parametrize("library", ["lib", "lib64"])
-def test_make_reinstalls_requirements_if_packages_are_missing_from_the_venv(tmp_path, packages, installs, library):
-    for name in ("pip", *packages.split()):
-        (tmp_path / f".venv/{library}/python3.11/site-packages/{name}-1.0.dist-info").mkdir(parents=True)
-    for name in ("requirements.txt", "requirements-dev.txt", "pyproject.toml", ".venv/.runs", ".venv/.ready"):
+@pytest.mark.parametrize("target", ["demo", "test", "clean"])
+def test_make_has_its_own_environment_and_leaves_those_of_the_user_alone(tmp_path, target):
+    own = [tmp_path / name / "pyvenv.cfg" for name in (".venv", "venv", "env")]
+    for path in (*own, tmp_path / "build/venv/stale", tmp_path / ".ci/install"):
+        path.parent.mkdir(parents=True)
+        path.write_text("#!/bin/sh\nexit 1\n")
+        path.chmod(0o755)
+    for name in ("requirements.txt", "requirements-dev.txt", "pyproject.toml"):
         (tmp_path / name).touch()
-    done = run(tmp_path, "make", "--file", ROOT / "Makefile", "--dry-run", "test")
-    assert (done.returncode, done.stdout.count(" -r requirements")) == (0, installs)
+    python = f'[ "$2" != venv ] || set -- "$@" --without-pip; exec "{sys.executable}" "$@"'
+    run(tmp_path, "make", "--file", ROOT / "Makefile", target, python3=python)
+    assert [path.read_text() for path in own] == ["#!/bin/sh\nexit 1\n"] * 3
+    assert not (tmp_path / "build/venv/stale").exists()
+    assert (tmp_path / "build/venv/pyvenv.cfg").exists() == (target != "clean")
+
+
+def test_scripts_use_the_environment_that_make_builds():
+    (venv,) = re.findall(r"^VENV := (.*)$", (ROOT / "Makefile").read_text(), re.MULTILINE)
+    scripts = "".join(path.read_text() for path in (ROOT / ".ci").iterdir() if path.is_file())
+    assert set(re.findall(r"(?:\w+/|\.)venv(?=/)", scripts)) == {venv}
