@@ -15,13 +15,12 @@ from raftpb import Entry, EntryType, decode_change
 __all__ = ["SqliteStorage", "apply", "main", "run"]
 
 
-def run(path: Path, *commands: bytes) -> list[str]:
+def run(path: Path, *commands: bytes, first_start: bool = False) -> list[str]:
     """Start a node from the file at `path`, propose `commands`, and return all applied texts."""
-    log = SqliteStorage(path, strict=True)
+    log = SqliteStorage(path, create=first_start)
     log.claim(1, "example")
-    is_new = log.last_index() == 0
     node = RawNode(Config(id=1, storage=log))
-    if is_new:
+    if log.last_index() == 0:
         node.bootstrap([Peer(1)])
     applied: list[str] = []
     waiting = list(commands)
@@ -50,7 +49,7 @@ def main() -> None:
     """Run a node twice on one file."""
     with tempfile.TemporaryDirectory() as folder:
         path = Path(folder, "node-1.db")
-        print("first life: ", *run(path, b"the", b"log"))
+        print("first life: ", *run(path, b"the", b"log", first_start=True))
         print("second life:", *run(path, b"survives"))
 
 

@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from pyraft.host import DataDirectoryError, HostOptions
+from pyraft.host.support import check_reach
 from pyraft.user_input import argument, printable, typed_list, typed_members, typed_path, typed_text
 
 CANNOT_START = (DataDirectoryError, OSError, ValueError)
@@ -26,6 +27,7 @@ def add_server_options(parser: ArgumentParser) -> None:
         "--listen", type=typed_text, help="HOST:PORT for clients (127.0.0.1:8101 for node 1, and so on)"
     )
     parser.add_argument("--data-dir", type=argument(typed_path), help="(node-1 for node 1, and so on)")
+    parser.add_argument("--insecure", action="store_true", help="listen beyond loopback; only for a trusted network")
 
 
 def add_client_options(parser: ArgumentParser) -> None:
@@ -55,10 +57,16 @@ def errors_in_a_line(name: str, *errors: type[Exception]) -> Iterator[None]:
 
 def host_options(given: Namespace, cluster: str) -> HostOptions:
     """Build `HostOptions` from the command line. Raises ValueError."""
-    return HostOptions(
+    founders = typed_members(given.cluster)
+    options = HostOptions(
         cluster=cluster,
         node=given.id,
-        founders=typed_members(given.cluster),
+        founders=founders,
         data_dir=given.data_dir or Path(f"node-{given.id}"),
         client_address=given.listen or f"127.0.0.1:{8100 + given.id}",
     )
+    way_out = "Only on a network that you trust, add --insecure"
+    for kind, address in (("node", founders.get(given.id)), ("client", options.client_address)):
+        if address:
+            check_reach(kind, address, insecure=given.insecure, way_out=way_out)
+    return options

@@ -42,7 +42,7 @@ def test_cluster_flag_tolerates_spaces_and_refuses_missing_or_duplicate_ids():
     parser = ArgumentParser()
     add_server_options(parser)
     add_client_options(parser)
-    given = parser.parse_args(["--id=1", "--cluster=1 = a:1, 2=b:2,\r", "--servers=a:3, b:4"])
+    given = parser.parse_args(["--id=1", "--cluster=1 = a:1, 2=b:2,\r", "--servers=a:3, b:4", "--insecure"])
     assert (host_options(given, "c").founders, given.servers) == ({1: "a:1", 2: "b:2"}, ["a:3", "b:4"])
     for text, cause in (("a:1", "expected ID=HOST:PORT"), ("1=a:1,1=b:1", "node 1 is named twice")):
         with pytest.raises(ValueError, match=cause):

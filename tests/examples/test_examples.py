@@ -2,18 +2,20 @@
 
 import asyncio
 import json
-import os
 import re
 import runpy
+from argparse import ArgumentParser
 from pathlib import Path
+from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 from code_blocks import code_of
 from virtual_time import run
 
-from examples import durable_state, etcd_node, large_state, sqlite_storage, tcp_transport
+from examples import convert_words_log, durable_state, etcd_node, large_state, sqlite_storage, tcp_transport
+from examples.counter.options import add_server_options, host_options
 from examples.sqlite_storage import SqliteStorage
-from pyraft import NO_LIMIT, CompactedError, MemoryStorage, Ready, UnavailableError
+from pyraft import NO_LIMIT, CompactedError, MemoryStorage, Ready, StorageError, UnavailableError
 from raftpb import EntryType, encode_entry
 from raftpb.message import ConfState, Entry, HardState, Snapshot, SnapshotMetadata
 
@@ -26,26 +28,18 @@ def test_single_node_example_applies_its_proposal(capsys: pytest.CaptureFixture[
     assert capsys.readouterr().out == "applied: the log is the truth\n"
 
 
-def test_durable_loop_example_resumes_from_its_file_after_a_torn_write(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    file = tmp_path / "words.log"
-    for word in ("hello", "world", "again"):
-        monkeypatch.setattr("sys.argv", ["durable_loop", str(file), word])
-        runpy.run_module("examples.durable_loop", run_name="__main__")
-        with file.open("a") as log:
-            log.write('[["08')  # the machine loses power while it writes
-    assert capsys.readouterr().out.splitlines() == ["hello", "hello world", "hello world again"]
+LINE = json.dumps([[encode_entry(Entry(term=1, index=1)).hex()], ""]) + "\n"
+AFTER_A_GAP = json.dumps([[encode_entry(Entry(term=1, index=3)).hex()], ""]) + "\n"
 
 
-@pytest.mark.parametrize("torn", [b"", b'[["08'])
-def test_durable_loop_example_syncs_the_log_that_it_reads(tmp_path, monkeypatch, torn):
-    path, synced = tmp_path / "words.log", []
-    line = json.dumps([[encode_entry(Entry(term=1, index=1)).hex()], ""]).encode() + b"\n"
-    path.write_bytes(line + torn)
-    monkeypatch.setattr(os, "fsync", lambda descriptor: synced.append(os.fstat(descriptor)))
-    assert runpy.run_module("examples.durable_loop")["read_log"](path).last_index() == 1
-    assert [(file.st_ino, file.st_size) for file in synced] == [(path.stat().st_ino, len(line))]
+@pytest.mark.parametrize(
+    "text", ["", '[["08', *(LINE + bad + LINE for bad in ("[[\n", '[["f"], ""]\n', "7\n", AFTER_A_GAP))]
+)
+def test_converter_refuses_an_empty_or_damaged_log_and_writes_nothing(tmp_path, text):
+    (log := tmp_path / "words.log").write_text(text)
+    with pytest.raises(ValueError, match=r"holds no log|line 2 .* is damaged"):
+        convert_words_log.convert(log, tmp_path / "converted")
+    assert (list(tmp_path.iterdir()), log.read_text()) == ([log], text)
 
 
 def test_three_nodes_survive_the_loss_of_their_leader(capsys: pytest.CaptureFixture[str]) -> None:
@@ -97,8 +91,13 @@ def test_sqlite_storage_example_keeps_its_log_across_a_restart(capsys: pytest.Ca
     assert capsys.readouterr().out == "first life:  the log\nsecond life: the log survives\n"
 
 
+def test_sqlite_storage_example_founds_no_group_at_a_restart(tmp_path):
+    with pytest.raises(StorageError, match="missing"):
+        sqlite_storage.run(tmp_path / "lost.db", b"word")
+
+
 def test_sqlite_storage_example_matches_memory_storage_after_appends_and_snapshots(tmp_path: Path) -> None:
-    kept, expected = SqliteStorage(tmp_path / "log.db"), MemoryStorage()
+    kept, expected = SqliteStorage(tmp_path / "log.db", create=True), MemoryStorage()
 
     def save(entries: list[Entry], snapshot: Snapshot | None = None, state: HardState | None = None) -> None:
         kept.save(Ready(entries=entries, snapshot=snapshot, hard_state=state))
@@ -163,6 +162,26 @@ def test_tcp_transport_logs_an_error_and_disconnects_on_an_oversized_or_undecoda
 
     asyncio.run(send())
     assert [(record.levelname, reason in record.message) for record in caplog.records] == [("ERROR", True)]
+
+
+@pytest.mark.parametrize("host", ["", "0.0.0.0", "::", "192.0.2.1", "node.example"])
+def test_tcp_transport_listens_beyond_loopback_only_if_it_is_told_to_be_insecure(monkeypatch, host):
+    monkeypatch.setattr(asyncio, "start_server", start_server := AsyncMock(return_value=MagicMock()))
+    transport = tcp_transport.Transport(print, print, print)
+    with pytest.raises(ValueError, match="insecure=True"):
+        asyncio.run(transport.listen(host))
+    start_server.assert_not_called()
+    asyncio.run(transport.listen(host, insecure=True))
+    assert start_server.call_args.args[1] == (host or "0.0.0.0")
+
+
+@pytest.mark.parametrize("flag", ["--listen=0.0.0.0:8101", "--listen=[::]:8101", "--cluster=1=192.0.2.1:9101"])
+def test_counter_and_lock_listen_beyond_loopback_only_if_they_are_told_to_be_insecure(flag):
+    add_server_options(parser := ArgumentParser())
+    with pytest.raises(ValueError, match="--insecure"):
+        host_options(parser.parse_args(["--id=1", flag]), "counter")
+    options = host_options(parser.parse_args(["--id=1", flag, "--insecure"]), "counter")
+    assert flag.rpartition("=")[2] in (options.client_address, options.founders[1])
 
 
 def test_minimal_ready_loop_example_has_at_most_80_lines() -> None:

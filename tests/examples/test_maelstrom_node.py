@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import subprocess
 import sys
 import threading
@@ -99,3 +100,17 @@ def test_a_torn_last_line_or_a_wrong_command_line_ends_the_program_with_a_messag
     done = subprocess.run(command, input=lines, cwd=tmp_path, capture_output=True, check=False)
     assert (done.returncode, len(done.stderr.splitlines()), list(tmp_path.iterdir())) == (1, 1, [])
     assert message in done.stderr
+
+
+@pytest.mark.long
+def test_in_a_named_directory_the_program_creates_its_file_only_at_a_stated_first_start(tmp_path):
+    def start(*flags):
+        init = line_for("n1", type="init", msg_id=1, node_id="n1", node_ids=["n1"])
+        done = subprocess.run([sys.executable, PROGRAM, tmp_path, *flags], input=init, capture_output=True, check=False)
+        assert (b"init_ok" in done.stdout) == (done.returncode == 0) == (done.stderr == b"")
+        return done.stderr.decode()
+
+    assert re.fullmatch(r".* is missing.* --first-start.*\n", start())
+    assert list(tmp_path.iterdir()) == []
+    assert start("--first-start") == start() == ""
+    assert re.fullmatch(r".* no first start.* --first-start.*\n", start("--first-start"))

@@ -106,7 +106,8 @@ class Group:
 
 @pytest.fixture
 def group(monkeypatch):
-    return Group(monkeypatch)
+    """A group whose network repeats nothing, so that followers may take writes."""
+    return Group(monkeypatch, disable_proposal_forwarding=False)
 
 
 def test_reads_writes_and_compare_and_set_answer_as_maelstrom_expects(group):
@@ -196,12 +197,13 @@ def test_a_node_without_a_leader_refuses_requests_with_the_definite_error(group)
     assert group.call(follower, type="read", key=1)["code"] == UNAVAILABLE
 
 
-def test_without_forwarding_a_network_that_repeats_logs_each_write_once(monkeypatch):
-    group = Group(monkeypatch, disable_proposal_forwarding=True)
+def test_by_default_only_the_leader_takes_writes_so_a_network_that_repeats_logs_each_write_once(monkeypatch):
+    group = Group(monkeypatch)
     group.copies, before = 2, group.leader.storage.last_index()
     assert group.call(group.follower, type="write", key=1, value=2)["code"] == UNAVAILABLE
     group.fill([1])
     assert group.leader.storage.last_index() == before + 1
+    assert group.call(group.follower, type="read", key=1)["value"] == 1
 
 
 def test_a_restarted_node_has_the_state_of_its_snapshot_and_of_the_later_entries(group):
@@ -226,7 +228,7 @@ def test_a_burst_of_2000_writes_with_syncs_of_20_ms_causes_no_election(group, ro
 
 
 def test_a_paused_leader_that_was_asked_to_use_leases_reads_no_old_value(monkeypatch):
-    group = Group(monkeypatch, read_only_option=ReadOnlyOption.ReadOnlyLeaseBased)
+    group = Group(monkeypatch, read_only_option=ReadOnlyOption.ReadOnlyLeaseBased, disable_proposal_forwarding=False)
     paused, other = group.leader, group.follower
     assert group.call(paused, type="write", key=1, value="old") == WRITTEN
     group.cut_off(paused)
@@ -246,7 +248,7 @@ def udp_group(monkeypatch):
     """A group with the options that the manual gives for UDP, and without snapshots."""
     sizes = re.findall(r"`(max_\w+)=(\d+)`", (ROOT / "docs" / "transport.md").read_text(encoding="utf-8"))
     monkeypatch.setattr(Storage, "snapshot_entries", 10_000)
-    group = Group(monkeypatch, **{name: int(size) for name, size in sizes})
+    group = Group(monkeypatch, disable_proposal_forwarding=False, **{name: int(size) for name, size in sizes})
     group.loses = exceeds_a_datagram
     return group
 

@@ -47,6 +47,8 @@ class Router:
 
     def start(self, name, program=PROGRAM, python=start_python):
         arguments = ["-c", WITH_FREQUENT_SNAPSHOTS, program, self.folder]
+        if name not in self.queues and "--first-start" in program.read_text("utf-8"):  # Older releases lack the flag.
+            arguments.append("--first-start")
         process = self.processes[name] = python(arguments, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         queue = self.queues[name] = SimpleQueue()
         for thread in (
@@ -112,7 +114,13 @@ class Router:
         return None
 
     def write(self, name, key):
-        blocking_until(lambda: self.call(name, Put(key, next(self.numbers))), seconds=60, check=self.check)
+        """Write through `name`, or else through another node that is not cut off, since only a leader takes writes."""
+
+        def is_written():
+            others = [one for one in self.processes if one not in (name, self.isolated)]
+            return any(self.call(one, Put(key, next(self.numbers))) for one in (name, *others))
+
+        blocking_until(is_written, seconds=60, check=self.check)
 
     def read(self, name, key):
         return blocking_until(lambda: self.call(name, Get(key)), seconds=60, check=self.check).result
