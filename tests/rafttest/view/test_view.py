@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import subprocess
 import sys
@@ -486,6 +487,24 @@ def test_view_command_prints_the_page_path_and_event_count(
     assert re.fullmatch(r"election.txt.html#event=7: \d+ events of 3 nodes\n", capsys.readouterr().out)
     assert main(["view", str(record(tmp_path / "recording")), "-o", "node.html"]) == 0
     assert (tmp_path / "node.html").is_file()
+
+
+@pytest.mark.posix
+def test_new_page_and_screenshot_are_private_and_an_old_page_keeps_its_mode(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("election.txt").write_text(ELECTION, encoding="utf-8")
+    Path("browser").write_text('#!/bin/sh\nfor one; do case $one in --screenshot=*) : >"${one#*=}";; esac; done\n')
+    Path("browser").chmod(0o700)
+    monkeypatch.setattr("rafttest.cli.view.find_chromium", lambda: "./browser")
+    previous = os.umask(0)
+    try:
+        Path("old.html").touch(0o640)
+        assert main(["view", "election.txt", "-o", "new.html", "--screenshot", "new.png"]) == 0
+        assert main(["view", "election.txt", "-o", "old.html"]) == 0
+    finally:
+        os.umask(previous)
+    assert [Path(name).stat().st_mode & 0o777 for name in ("new.html", "new.png", "old.html")] == [0o600, 0o600, 0o640]
+    assert Path("old.html").read_bytes() == Path("new.html").read_bytes()
 
 
 def test_viewing_a_directory_shows_its_only_recording(tmp_path, monkeypatch):
