@@ -3,6 +3,7 @@
 import json
 from concurrent.futures import ThreadPoolExecutor
 from threading import Event
+from unittest.mock import patch
 
 import pytest
 from code_blocks import code_of
@@ -29,7 +30,7 @@ def settle(node, storage):
 
 @pytest.fixture
 def storage(tmp_path):
-    with SqliteStorage(tmp_path / "raft.db", log_per_snapshot=1) as storage:
+    with SqliteStorage(tmp_path / "raft.db", create=True, log_per_snapshot=1) as storage:
         yield storage
 
 
@@ -74,10 +75,11 @@ def test_snapshot_made_in_a_thread_excludes_later_writes(node, storage):
 class Member:
     """A node that replicates a dict with the first blocks of both pages."""
 
-    def __init__(self, id):
+    def __init__(self, id, flags=("--first-start",)):
         code = code_of("docs/ready.md", "four_steps.py")
         self.names = {"json": json}
-        exec(code.replace("node-1", f"node-{id}").replace("id=1", f"id={id}"), self.names)
+        with patch("sys.argv", ["four_steps.py", *flags]):
+            exec(code.replace("node-1", f"node-{id}").replace("id=1", f"id={id}"), self.names)
         self.node, self.storage = self.names["node"], self.names["storage"]
         self.state = run_block("docs/snapshots.md", "Before the loop", **self.names)["state"]
 
@@ -116,7 +118,7 @@ def test_documented_loop_restores_a_snapshot_from_the_leader_and_at_a_restart(tm
         member.storage.close()
     assert [member.state for member in members.values()] == [{"a": 1}] * 3
 
-    restarted = Member(3)
+    restarted = Member(3, flags=())
     restarted.storage.close()
     assert restarted.state == {"a": 1}
 

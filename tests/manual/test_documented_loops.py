@@ -203,9 +203,9 @@ def test_durable_loop_keeps_its_entries_when_all_nodes_are_killed(tmp_path):
     for id, port in enumerate(free_ports(3), 1):
         program = program.replace(f':710{id}"', f':{port}"')
 
-    def run_until(count):
+    def run_until(count, *flags):
         logs = {id: tmp_path / f"{id}-{count}.log" for id in (1, 2, 3)}
-        nodes = {id: Child([sys.executable, "-c", program, str(id)], log=logs[id], cwd=tmp_path) for id in logs}
+        nodes = {id: Child([sys.executable, "-c", program, str(id), *flags], log=logs[id], cwd=tmp_path) for id in logs}
 
         def greetings():
             return [re.findall(r"\d+ b'hello from \d'", log.read_text())[:count] for log in logs.values()]
@@ -220,7 +220,13 @@ def test_durable_loop_keeps_its_entries_when_all_nodes_are_killed(tmp_path):
         assert first == second == third
         return first
 
-    assert run_until(1) == run_until(2)[:1]
+    def refusal(*flags):
+        command = [sys.executable, "-c", program, "1", *flags]
+        return subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False).stderr
+
+    assert "StorageMissingError" in refusal()
+    assert run_until(1, "--first-start") == run_until(2)[:1]
+    assert "StorageExistsError" in refusal("--first-start")
 
 
 def test_documented_ready_loop_replicates_a_proposal_to_all_members_and_answers_a_read_index() -> None:

@@ -10,9 +10,9 @@ from raftpb import ConfChange, EntryType, decode_change
 class Member:
     """Its state is the list of the applied proposals."""
 
-    def __init__(self, id, log=None, peers=()):
+    def __init__(self, id, log=None, peers=(), **options):
         self.log = log or MemoryStorage()
-        self.node = RawNode(Config(id=id, storage=self.log, random=Random(id), logger=NullLogger()))
+        self.node = RawNode(Config(id=id, storage=self.log, random=Random(id), logger=NullLogger(), **options))
         self.state = self.log.snapshot().data.split()
         self.apply_change = self.node.apply_conf_change
         if peers:

@@ -84,6 +84,8 @@ class DeletesFilesBeforeItsLogIsNewer(Member):
 
 
 class StartsFromIndexZero(Member):
+    """A new member ignores a log that does not begin with the members, and waits for a snapshot."""
+
     supplied_index = 0
 
     def start(self):
@@ -96,7 +98,7 @@ HARMS = {
     DoesNotSyncItsSnapshotFile: "the data of a snapshot is lost",
     DeletesFilesBeforeItsStateIsNewer: "the data of a snapshot is lost",
     DeletesFilesBeforeItsLogIsNewer: "the data of a snapshot is lost",
-    StartsFromIndexZero: "the replicas differ",
+    StartsFromIndexZero: "does not come to rest",
     SplitsReadys: "the replicas differ",
     SyncsOnlyAfterItsSnapshot: "commit index outside",
     WaitsOnlyForEarlierWrites: "commit index outside",

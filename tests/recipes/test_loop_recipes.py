@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-from dataclasses import replace
 from random import Random
 
 import pytest
@@ -10,7 +9,20 @@ import virtual_time
 from code_blocks import code_of
 from raw_group import Group, Member
 
-from pyraft import NO_LIMIT, Config, Duties, MemoryStorage, NullLogger, Peer, RawNode, ReadyLoop, SnapshotStatus, aio
+from pyraft import (
+    NO_LIMIT,
+    Config,
+    ConfigError,
+    Duties,
+    MemoryStorage,
+    MisuseError,
+    NullLogger,
+    Peer,
+    RawNode,
+    ReadyLoop,
+    SnapshotStatus,
+    aio,
+)
 from raftpb import (
     ConfChange,
     ConfChangeSingle,
@@ -193,8 +205,8 @@ def test_rebuilt_cluster_has_the_last_write_only_if_the_survivor_applies_its_who
 
 @pytest.mark.parametrize("disk", ["whole", "behind", "empty"])
 def test_member_that_returns_under_its_id_keeps_a_write_only_with_all_that_it_has_acknowledged(disk):
-    """The disk is behind if a loop sends before it syncs (performance.md). It is empty after a lost directory
-    (event-loops.md), or a change of language that leaves the storage out (differences.md).
+    """The disk is behind if a loop sends before it syncs (performance.md). It is empty after a first start
+    that is stated falsely, or a change of language that leaves the storage out (differences.md).
     """
     group = Group()
     behind = MemoryStorage()
@@ -235,7 +247,7 @@ def test_late_write_is_refused_only_if_versions_outlast_a_deletion(keeps_countin
 
 
 @pytest.mark.parametrize("index", [1, 0])
-def test_later_member_elects_itself_alone_if_the_first_snapshot_has_index_0(index):
+def test_later_member_waits_for_a_snapshot_even_if_the_first_one_has_index_0(index):
     """differences.md, "Other differences in Node", and membership.md, "Add a member"."""
     group = Group()
     group.in_flight = []
@@ -254,55 +266,50 @@ def test_later_member_elects_itself_alone_if_the_first_snapshot_has_index_0(inde
     group.apart = {4}
     group.elect_and_write()
     assert group[1].state == [b"1"]
-    assert group[4].node.status().config.conf_state().voters == ((1, 2, 3, 4) if index else (4,))
-    assert group[4].state == ([] if index else [b"4"])
+    assert group[4].node.status().config.conf_state().voters == ((1, 2, 3, 4) if index else ())
+    assert group[4].state == []
+
+    group[1].log.create_snapshot(*group[1].node.applied_state(), b"1")
+    group[1].log.compact(group[1].log.snapshot().metadata.index)
+    group.apart = set()
+    group.wait()
+    assert group[4].node.status().config.conf_state().voters == (1, 2, 3, 4)
+    assert group[4].state == [b"1"]
 
 
-@pytest.mark.parametrize("applies_first", [True, False])
-def test_group_splits_if_membership_changes_are_applied_after_advance(applies_first):
+def test_membership_changes_that_are_applied_after_advance_are_refused_and_the_group_stays_whole():
     """differences.md, "Port calls of RawNode". Only the leader gets to its queue of changes."""
     group = Group()
-    queues = {} if applies_first else {id: [] for id in group}
+    queues = {id: [] for id in group}
     for id, queue in queues.items():
         group[id].apply_change = queue.append
     for id in (4, 5, 6, 7):
-        group[id] = Member(id)
         group.change(ADD, id)
-    for change in queues.get(1, ()):
-        group[1].node.apply_conf_change(change)
+    assert len(queues[1]) == 4
+    for change in queues[1]:
+        with pytest.raises(MisuseError):
+            group[1].node.apply_conf_change(change)
     group.apart = {2, 3}
     group.elect_and_write()
-    assert group[1].state == [b"1"]
-    assert (group[2].state == []) is applies_first
+    assert group[1].node.status().config.conf_state().voters == (1, 2, 3)
+    assert (group[1].state, len(group[2].state)) == ([], 1)
 
 
-@pytest.mark.parametrize("keeps_the_option", [False, True])
-def test_group_splits_if_conf_state_is_still_passed_once_the_snapshot_has_members(keeps_the_option):
-    """upgrading.md, "From 0.10". The first snapshots lack their members, and the group then grows."""
-    group = Group()
+def test_conf_state_is_demanded_while_the_snapshot_has_no_members_and_refused_once_it_has_others():
+    """The first snapshot lacks its members, and the group then grows."""
+    group, founders = Group(), ConfState((1, 2, 3))
+    log = group[2].log
+    log.create_snapshot(group[2].node.status().applied, ConfState(), b"")
+    with pytest.raises(ConfigError, match="conf_state"):
+        Member(2, log)
+    group[2] = Member(2, log, conf_state=founders)
 
-    def restart(id):
-        member = group[id] = Member(id, group[id].log)
-        if keeps_the_option or member.log.snapshot().metadata.conf_state.is_empty():
-            member.node = RawNode(replace(member.node.config, conf_state=ConfState((1, 2, 3))))
-            member.apply_change = member.node.apply_conf_change
-
-    for id in (1, 2, 3):
-        group[id].log.create_snapshot(group[id].node.status().applied, ConfState(), b"")
-        restart(id)
-    group.wait(50)
-    next(member for member in group.values() if member.leads).node.transfer_leader(1)
-    group.wait()
-    for id in (4, 5, 6, 7):
-        group[id] = Member(id)
-        group.change(ADD, id)
-    for id in (2, 3):
-        group[id].log.create_snapshot(*group[id].node.applied_state(), b"")
-        restart(id)
-    group.apart = {2, 3}
-    group.elect_and_write()
-    assert group[1].state == [b"1"]
-    assert bool(group[2].state) is keeps_the_option
+    group[4] = Member(4)
+    group.change(ADD, 4)
+    log.create_snapshot(*group[2].node.applied_state(), b"")
+    with pytest.raises(ConfigError, match="conf_state"):
+        Member(2, log, conf_state=founders)
+    assert Member(2, log).node.status().config.conf_state().voters == (1, 2, 3, 4)
 
 
 @pytest.mark.parametrize(("reaches_peers", "count"), [(False, 1), (True, 2)])
