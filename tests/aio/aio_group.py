@@ -49,6 +49,20 @@ def keep(storage: MemoryStorage, ready: Ready) -> None:
         storage.set_hard_state(ready.hard_state)
 
 
+def apply_changes(node: Node, entries: list[Entry]) -> None:
+    """Apply the membership changes among committed entries."""
+    for entry in entries:
+        if entry.type is not EntryType.EntryNormal:
+            node.apply_conf_change(decode_change(entry))
+
+
+async def take(node: Node) -> Ready:
+    """Take a Ready and apply its membership changes, without `advance`."""
+    ready = await node.ready()
+    apply_changes(node, ready.committed_entries)
+    return ready
+
+
 class Server:
     """A node, and what its application has seen."""
 

@@ -12,7 +12,7 @@ from random import Random
 from typing import Any
 
 import pytest
-from aio_group import Group, config_of, group_of, keep, settle
+from aio_group import Group, apply_changes, config_of, group_of, keep, settle, take
 from virtual_time import run
 
 from pyraft import (
@@ -29,7 +29,7 @@ from pyraft import (
     TransferRefusal,
 )
 from pyraft.aio import Node, NodeStoppedError, join_node, restart_node, start_node
-from raftpb import decode_change
+from raftpb import EntryType, decode_change, encode_conf_change
 from raftpb.confchange import ConfChange
 from raftpb.enums import (
     ADD_LEARNER_NODE,
@@ -40,7 +40,7 @@ from raftpb.enums import (
     MSG_STORAGE_APPLY,
     REMOVE_NODE,
 )
-from raftpb.message import Entry, HardState, Message
+from raftpb.message import ConfState, Entry, HardState, Message, Snapshot, SnapshotMetadata
 from rafttest.record import RecordingNode
 
 ALL = [Peer(1), Peer(2), Peer(3)]
@@ -49,7 +49,7 @@ ALL = [Peer(1), Peer(2), Peer(3)]
 def used() -> MemoryStorage:
     """The log of a node that has been started before."""
     storage = MemoryStorage()
-    storage.append([Entry(term=1, index=1)])
+    storage.apply_snapshot(Snapshot(b"", SnapshotMetadata(ConfState([1, 2, 3]), 1, 1)))
     storage.set_hard_state(HardState(1, 0, 1))
     return storage
 
@@ -116,7 +116,7 @@ def test_joining_node_receives_earlier_entries_and_the_membership() -> None:
 def test_ready_blocks_until_the_node_has_work() -> None:
     async def scenario() -> None:
         node = start_node(config_of(1), ALL)
-        first = await node.ready()
+        first = await take(node)
         assert len(first.committed_entries) == 3
         node.advance()
         waiting = asyncio.create_task(node.ready())
@@ -132,7 +132,7 @@ def test_next_ready_waits_for_advance_and_batches_pending_proposals() -> None:
     async def scenario() -> None:
         storage = MemoryStorage()
         node = start_node(config_of(1, storage), [Peer(1)])
-        keep(storage, await node.ready())
+        keep(storage, await take(node))
         node.advance()
         node.campaign()
         while node.status().soft_state.role is not Role.StateLeader:
@@ -154,7 +154,7 @@ def test_next_ready_waits_for_advance_and_batches_pending_proposals() -> None:
 def test_a_ready_call_blocked_by_a_missing_advance_call_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
     async def scenario() -> None:
         node = start_node(config_of(1, logger=logging.getLogger("test")), ALL)
-        await node.ready()
+        await take(node)
         node.tick(20)
         assert "advance()" not in caplog.text, "nobody waits for the next one yet"
         waiting = asyncio.create_task(node.ready())
@@ -177,7 +177,7 @@ def test_a_ready_call_blocked_by_a_missing_advance_call_is_logged_once(caplog: p
 def test_cancelled_ready_call_does_not_consume_the_ready() -> None:
     async def scenario() -> None:
         node = start_node(config_of(1), ALL)
-        await node.ready()
+        await take(node)
         node.advance()
         waiting = asyncio.create_task(node.ready())
         await settle()
@@ -227,6 +227,7 @@ def test_async_storage_writes_apply_proposals_without_advance() -> None:
                         storage.set_hard_state(HardState(request.term, request.vote, request.commit))
                     else:
                         assert request.type is MSG_STORAGE_APPLY
+                        apply_changes(node, request.entries)
                         applied.extend(entry.data for entry in request.entries if entry.term > 1 and entry.data)
                     asyncio.get_running_loop().call_later(0.1, answer, request.responses)
 
@@ -260,7 +261,7 @@ def test_ticks_trigger_a_campaign_even_while_a_ready_awaits_advance() -> None:
 
     async def scenario() -> None:
         node = start_node(config_of(1), ALL)
-        await node.ready()
+        await take(node)
         node.advance()
         await node.step(Message(MSG_HEARTBEAT, 1, 2, 2))
         await node.ready()
@@ -283,10 +284,35 @@ def test_refused_step_raises_and_leaves_the_node_usable() -> None:
 
 def test_removing_the_last_voter_raises_and_leaves_the_node_usable() -> None:
     async def scenario() -> None:
-        async with group_of(1) as group:
-            with pytest.raises(ConfChangeError):
-                group[1].apply_conf_change(ConfChange(REMOVE_NODE, 1))
-            await group.elect(1)
+        storage = MemoryStorage()
+        storage.apply_snapshot(Snapshot(b"", SnapshotMetadata(ConfState([1]), 1, 1)))
+        storage.append([Entry(EntryType.EntryConfChange, 1, 2, encode_conf_change(ConfChange(REMOVE_NODE, 1)))])
+        storage.set_hard_state(HardState(1, 0, 2))
+        node = restart_node(config_of(1, storage))
+        with pytest.raises(ConfChangeError):
+            await take(node)
+        node.advance()
+        assert node.campaign() is None
+
+    run(scenario())
+
+
+def test_calls_that_prove_a_mistake_are_refused_and_leave_the_node_usable() -> None:
+    async def scenario() -> None:
+        node = start_node(config_of(1), ALL)
+        first = await node.ready()
+        with pytest.raises(MisuseError, match="apply_conf_change"):
+            node.advance()
+        apply_changes(node, first.committed_entries)
+        node.advance()
+        with pytest.raises(MisuseError, match="no committed membership change"):
+            node.apply_conf_change(ConfChange(REMOVE_NODE, 2))
+        with pytest.raises(ValueError, match="empty"):  # at once, although there is no leader
+            await node.propose(b"")
+        with pytest.raises(ConfChangeError, match="node_id"):
+            await node.propose_conf_change(ConfChange(REMOVE_NODE, id=2))
+        assert node.campaign() is None
+        assert (await node.ready()).soft_state is not None
 
     run(scenario())
 
@@ -311,7 +337,7 @@ def test_refused_reentrant_call_does_not_fail_a_waiting_proposal() -> None:
     async def scenario() -> None:
         logger = Meddler()
         node = start_node(config_of(1, logger=logger), ALL)
-        await node.ready()
+        await take(node)
         node.advance()
         waiting = asyncio.create_task(node.propose(b"a"))
         await settle()

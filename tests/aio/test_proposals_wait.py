@@ -8,7 +8,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 import pytest
-from aio_group import Group, config_of, group_of, settle
+from aio_group import Group, config_of, group_of, settle, take
 from virtual_time import run
 
 from pyraft import (
@@ -20,8 +20,9 @@ from pyraft import (
     ReadState,
 )
 from pyraft.aio import Node, join_node, start_node
+from raftpb import EntryType, encode_conf_change
 from raftpb.confchange import ConfChange
-from raftpb.enums import ADD_NODE, MSG_HEARTBEAT, MSG_PROP, REMOVE_NODE
+from raftpb.enums import ADD_NODE, MSG_APP, MSG_HEARTBEAT, MSG_PROP, REMOVE_NODE
 from raftpb.message import Entry, Message
 
 Request = Callable[[Node], Coroutine[Any, Any, None]]
@@ -220,10 +221,22 @@ def test_step_drops_a_forwarded_proposal_instead_of_blocking_when_there_is_no_le
     run(scenario())
 
 
+def committing(to: int, after: tuple[int, int], *changes: ConfChange) -> Message:
+    """Leader 2 of term 2 appends and commits these changes after the entry `after` = (term, index)."""
+    entries = [
+        Entry(EntryType.EntryConfChange, 2, index, encode_conf_change(one))
+        for index, one in enumerate(changes, after[1] + 1)
+    ]
+    return Message(MSG_APP, to, 2, 2, *after, entries, entries[-1].index)
+
+
 def test_a_removed_node_takes_no_proposals_until_it_is_added_again(caplog: pytest.LogCaptureFixture) -> None:
     async def scenario() -> None:
         node = start_node(config_of(1, logger=logging.getLogger("test")), [Peer(1), Peer(2), Peer(3)])
-        await node.step(Message(MSG_HEARTBEAT, 1, 2, 2))
+        await take(node)
+        node.advance()
+        await node.step(committing(1, (1, 3), ConfChange(REMOVE_NODE, 1), ConfChange(ADD_NODE, 1)))
+        await node.ready()
         await node.propose(b"a member's")
         node.apply_conf_change(ConfChange(REMOVE_NODE, 1))
         assert "removed from its group" in caplog.text
@@ -239,6 +252,7 @@ def test_a_removed_node_takes_no_proposals_until_it_is_added_again(caplog: pytes
         cancelled.cancel()
         node.apply_conf_change(ConfChange(ADD_NODE, 1))  # before the task learns that it is cancelled
         await waiting
+        node.advance()
         sent = [entry.data for message in (await node.ready()).messages for entry in message.entries]
         assert sent == [b"a member's", b"again a member's"]
 
@@ -248,8 +262,8 @@ def test_a_removed_node_takes_no_proposals_until_it_is_added_again(caplog: pytes
 def test_a_joining_node_may_propose_before_its_configuration_lists_it() -> None:
     async def scenario() -> None:
         node = join_node(config_of(4))
-        await node.step(Message(MSG_HEARTBEAT, 4, 2, 2))
-        node.apply_conf_change(ConfChange(ADD_NODE, 1))
+        await node.step(committing(4, (0, 0), ConfChange(ADD_NODE, 1)))
+        await take(node)
         await node.propose(b"early")
 
     run(scenario())

@@ -35,7 +35,7 @@ from raftpb import (
 ADD_LEARNER = ConfChangeType.ConfChangeAddLearnerNode
 
 
-def settle(node, storage):
+def settle(node, storage, apply_change=None):
     """Handle the Readys of a node that is alone; return the data that it has applied."""
     applied = []
     while node.has_ready():
@@ -47,7 +47,7 @@ def settle(node, storage):
             if entry.type is EntryType.EntryNormal:
                 applied.append(entry.data)
             else:
-                node.apply_conf_change(raftpb.decode_change(entry))
+                (apply_change or node.apply_conf_change)(raftpb.decode_change(entry))
         node.advance()
     return applied
 
@@ -129,8 +129,7 @@ def call_a_node(trial):
     trial.call(node.propose, b"data")
     trial.call(node.read_index, b"context")
     trial.call(node.propose_conf_change, ConfChange(ADD_LEARNER, 2))
-    applied = settle(node, storage)
-    trial.call(node.apply_conf_change, ConfChange(ADD_LEARNER, 3))
+    applied = settle(node, storage, lambda change: trial.call(node.apply_conf_change, change))
     trial.call(node.step, Message(MessageType.MsgHeartbeatResp, 1, 2, node.basic_status().term))
     trial.call(node.report_unreachable, 2)
     trial.call(node.report_snapshot, 2, SnapshotStatus.SnapshotFailure)

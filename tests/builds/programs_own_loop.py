@@ -14,7 +14,7 @@ def config_of(id, storage, **more):
     return Config(id=id, storage=storage, random=Random(id), **more)
 
 
-async def settle(node, storage):
+async def settle(node, storage, apply_change=None):
     applied = []
     while True:
         try:
@@ -28,7 +28,7 @@ async def settle(node, storage):
             if entry.type is EntryType.EntryNormal:
                 applied.append(entry.data)
             else:
-                node.apply_conf_change(decode_change(entry))
+                (apply_change or node.apply_conf_change)(decode_change(entry))
         node.advance()
 
 
@@ -43,8 +43,7 @@ async def call_a_node(trial):
     await trial.call(node.propose, b"data")
     await trial.call(node.read_index, b"context")
     await trial.call(node.propose_conf_change, ConfChange(ADD_LEARNER, 2))
-    applied = await settle(node, storage)
-    trial.call(node.apply_conf_change, ConfChange(ADD_LEARNER, 3))
+    applied = await settle(node, storage, lambda change: trial.call(node.apply_conf_change, change))
     await trial.call(node.step, Message(MessageType.MsgHeartbeatResp, 1, 2, node.status().term))
     trial.call(node.step_nowait, Message(MessageType.MsgHeartbeatResp, 1, 2, node.status().term))
     trial.call(node.report_unreachable, 2)
@@ -67,7 +66,7 @@ async def write_asynchronously(trial):
 
 
 def keep_a_log(trial):
-    with trial.call(SqliteStorage, "raft.db", log_per_snapshot=4) as storage:
+    with trial.call(SqliteStorage, "raft.db", create=True, log_per_snapshot=4) as storage:
         trial.call(storage.claim, 1, "g")
         node = RawNode(config_of(1, storage))
         node.bootstrap([Peer(1)])

@@ -147,7 +147,7 @@ def test_batching_after_a_probe_does_not_leak_inflight_bytes(rounds: int) -> Non
         assert (node.progress(2).inflights.count(), node.progress(2).inflights.size_bytes()) == (0, 0)
 
 
-@given(sizes=st.lists(st.integers(0, 60), min_size=1, max_size=30), limit=st.integers(0, 300))
+@given(sizes=st.lists(st.integers(1, 60), min_size=1, max_size=30), limit=st.integers(0, 300))
 def test_followers_get_the_same_entries_with_and_without_batching(sizes: list[int], limit: int) -> None:
     got = []
     for batching in (False, True):

@@ -13,6 +13,7 @@ from harness import (
     append,
     change,
     follow,
+    hand_out,
     host,
     leader,
     of_type,
@@ -258,6 +259,7 @@ def test_apply_conf_change_installs_and_returns_the_config_with_the_requested_vo
     start: ConfState, wanted: ConfChangeV2 | None, end: str
 ) -> None:
     node = host(conf_state=start)
+    hand_out(node, wanted or change())
     result = node.raw.apply_conf_change(wanted)
     assert config(node) == end
     assert result == node.raw.status().config.conf_state()
@@ -278,6 +280,7 @@ def test_applying_an_invalid_conf_change_raises_and_keeps_the_config(
     start: ConfState, wanted: ConfChangeV2 | None, text: str
 ) -> None:
     node = host(conf_state=start)
+    hand_out(node, wanted or change())
     before = node.raw.export_state()
     with pytest.raises(ConfChangeError, match=text):
         node.raw.apply_conf_change(wanted)
@@ -290,6 +293,7 @@ def test_applying_the_same_add_voter_change_twice_adds_the_voter_once() -> None:
     harmless.
     """
     node = host(voters=(1, 2))
+    hand_out(node, change("v3"), change("v3"))
     node.raw.apply_conf_change(change("v3"))
     node.raw.apply_conf_change(change("v3"))
     assert config(node) == "voters=(1 2 3)"

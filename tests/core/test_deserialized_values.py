@@ -62,19 +62,23 @@ def log_with_assigned_types(*types):
     return log
 
 
-@pytest.mark.parametrize(
-    ("types", "commit", "warnings"),
-    [
-        ((0, 0, 0), 1, 0),
-        ((0, 1, 0, 2, 0), 3, 0),
-        (("EntryNormal",) * 3, 1, 1),
-        ((None, 1, 7, b"0"), 1, 1),
-    ],
-)
-def test_entries_of_unknown_type_log_a_warning_and_do_not_advance_commit_at_startup(types, commit, warnings, caplog):
-    node = RawNode(Config(id=1, storage=log_with_assigned_types(*types)))
-    assert node.basic_status().hard_state.commit == commit
-    assert caplog.text.count("has an unknown type") == warnings
+@pytest.mark.parametrize(("types", "commit"), [((0, 0, 0), 1), ((0, 1, 0, 2, 0), 3)])
+def test_entries_whose_types_are_numbers_are_understood_at_startup(types, commit):
+    assert RawNode(Config(id=1, storage=log_with_assigned_types(*types))).basic_status().commit == commit
+
+
+@pytest.mark.parametrize("types", [("EntryNormal",) * 3, (None, 1, 7, b"0"), (0, 0, 3)], ids=str)
+def test_an_uncommitted_entry_of_unknown_type_refuses_the_start_and_is_never_taken_for_a_change(types):
+    with pytest.raises(StorageError, match=r"has an unknown type.*EntryType"):
+        RawNode(Config(id=1, storage=log_with_assigned_types(*types)))
+    assert RawNode(Config(id=1, storage=log_with_assigned_types(*types), guard_loop=False)).basic_status().commit == 1
+
+
+def test_a_committed_log_of_unknown_types_refuses_the_start():
+    log = log_with_assigned_types("EntryNormal", "EntryNormal")
+    log.set_hard_state(HardState(2, 1, 3))
+    with pytest.raises(StorageError, match="entry 2 has an unknown type, 'EntryNormal'"):
+        RawNode(Config(id=1, storage=log))
 
 
 def test_startup_does_not_mistake_applied_entries_of_int_type_0_for_conf_changes():
@@ -97,13 +101,13 @@ def test_a_follower_can_append_after_a_tuple_of_entries_replaced_its_log():
     assert node.ready().entries == [first, second]
 
 
-@pytest.mark.parametrize("fields", [{"data": "text"}, {"data": ""}, {"term": 1.0}, {"term": Fraction(1)}], ids=str)
+@pytest.mark.parametrize("fields", [{"term": 1.0}, {"term": Fraction(1)}], ids=str)
 @pytest.mark.parametrize("has_snapshot", [False, True])
 def test_sqlite_save_raises_type_error_and_writes_nothing_for_a_mistyped_entry_field(fields, has_snapshot, tmp_path):
     first, second = Entry(term=1, index=1), Entry(term=1, index=2)
     snapshot = Snapshot(b"", SnapshotMetadata(ConfState([1]), 1, 1)) if has_snapshot else None
     wrong = Entry(**{"term": 1, "index": 3, **fields})
-    with SqliteStorage(tmp_path / "log.db") as log:
+    with SqliteStorage(tmp_path / "log.db", create=True) as log:
         log.save(Ready(entries=[first]))
         with pytest.raises(TypeError, match=f"the {next(iter(fields))} of entry 3"):
             log.save(Ready(hard_state=HardState(5), entries=[second, wrong], snapshot=snapshot))
@@ -112,9 +116,3 @@ def test_sqlite_save_raises_type_error_and_writes_nothing_for_a_mistyped_entry_f
     with SqliteStorage(tmp_path / "log.db") as log:
         assert log.entries(1, log.last_index() + 1, NO_LIMIT) == [first, second]
         assert log.initial_state()[0].is_empty()
-
-
-def test_in_memory_sqlite_storage_accepts_str_entry_data():
-    with SqliteStorage(":memory:") as log:
-        log.save(Ready(entries=[Entry(term=1, index=1, data="text")]))
-        assert log.entries(1, 2, NO_LIMIT)[0].data == "text"

@@ -12,6 +12,7 @@ from harness import (
     append,
     change,
     follow,
+    hand_out,
     heartbeat,
     host,
     leader,
@@ -438,7 +439,9 @@ def test_change_applied_before_a_snapshot_does_not_hide_one_forgotten_after_it(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     node = follower(logger=logging.getLogger("pyraft"))
+    hand_out(node, change("l4"))
     node.raw.apply_conf_change(change("l4"))
+    node.apply_work.clear()  # the snapshot overtakes the response
     node.step(snapshot_message(1, Snapshot(b"state", SnapshotMetadata(ConfState((1, 2, 3)), 5, 1))))
     hand_out_change(node, 6)
     skip_next_batch(node)

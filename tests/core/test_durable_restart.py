@@ -91,10 +91,16 @@ def start(conf_state, *entries):
 
 @pytest.mark.parametrize(
     ("conf_state", "entries"),
-    [(ConfState(), []), (ConfState(), [change(ConfChangeType.ConfChangeAddNode, 3, 6)]), (ConfState([1]), [])],
+    [
+        (ConfState(), []),
+        (ConfState(), [change(ConfChangeType.ConfChangeAddNode, 3, 6)]),
+        (ConfState([1]), []),
+        (ConfState([2]), []),
+        (ConfState([1]), [change(ConfChangeType.ConfChangeRemoveNode, 2, 6)]),
+    ],
 )
-def test_restart_with_a_conf_state_older_than_the_snapshot_raises_config_error(conf_state, entries):
-    with pytest.raises(ConfigError, match="restore the snapshot first"):
+def test_restart_with_a_conf_state_other_than_that_of_the_snapshot_raises_config_error(conf_state, entries):
+    with pytest.raises(ConfigError, match="restore that snapshot"):
         start(conf_state, *entries)
 
 
@@ -102,15 +108,3 @@ def test_restart_with_a_conf_state_older_than_the_snapshot_raises_config_error(c
 def test_applied_defaults_to_the_snapshot_index(conf_state, caplog):
     assert start(conf_state).status().applied == 5
     assert not caplog.text
-
-
-@pytest.mark.parametrize(
-    ("conf_state", "entries"),
-    [(ConfState([2]), []), (ConfState([1]), [change(ConfChangeType.ConfChangeRemoveNode, 2, 6)])],
-    ids=["a recovery tool's", "later ones"],
-)
-def test_a_configured_conf_state_that_may_be_newer_than_the_snapshot_is_used_with_a_warning(
-    conf_state, entries, caplog
-):
-    assert start(conf_state, *entries).status().config.voters == conf_state.voters
-    assert "restore the snapshot first" in caplog.text

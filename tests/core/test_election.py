@@ -406,7 +406,7 @@ def test_a_node_at_term_0_sends_no_pre_vote_rejection() -> None:
     """
     storage = MemoryStorage()
     storage.apply_snapshot(Snapshot(b"founded", SnapshotMetadata(ConfState((1, 2, 3)), 9, 1)))
-    node = Host(config_of(1, storage))
+    node = Host(config_of(1, storage, guard_loop=False))
     assert node.step(vote_for(1, (1, 5), pre=True)) == []
     assert node.term == 0
 

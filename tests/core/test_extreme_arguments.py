@@ -1,7 +1,20 @@
 """A node accepts the smallest and the largest value of each range, in calls and in messages."""
 
 import pytest
-from harness import acked, append, beat_back, config_of, heartbeat, host, leader, log_of, only, snapshot_message
+from harness import (
+    Host,
+    acked,
+    append,
+    beat_back,
+    config_of,
+    hand_out,
+    heartbeat,
+    host,
+    leader,
+    log_of,
+    only,
+    snapshot_message,
+)
 
 from pyraft import (
     COMPILED,
@@ -41,10 +54,12 @@ def test_an_impossible_transfer_target_is_unknown_even_without_a_leader():
 
 
 def test_the_highest_id_can_be_bootstrapped_and_removed():
-    node = RawNode(config_of(1, MemoryStorage()))
-    node.bootstrap([Peer(1), Peer(LAST_ID)])
-    assert node.status().config.conf_state() == ConfState((1, LAST_ID))
-    assert node.apply_conf_change(ConfChange(ConfChangeType.ConfChangeRemoveNode, LAST_ID)) == ConfState((1,))
+    node = Host(config_of(1, MemoryStorage()))
+    node.raw.bootstrap([Peer(1), Peer(LAST_ID)])
+    assert node.raw.status().config.conf_state() == ConfState((1, LAST_ID))
+    removal = ConfChange(ConfChangeType.ConfChangeRemoveNode, LAST_ID)
+    hand_out(node, removal.as_v2())
+    assert node.raw.apply_conf_change(removal) == ConfState((1,))
 
 
 def test_max_entry_size_can_be_assigned_any_positive_63_bit_number():

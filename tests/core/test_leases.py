@@ -14,6 +14,7 @@ from harness import (
     change,
     follow,
     grants,
+    hand_out,
     heartbeat,
     host,
     leader,
@@ -267,7 +268,8 @@ def test_each_heartbeat_renews_the_followers_promise_not_to_vote() -> None:
 def test_demoted_or_removed_follower_keeps_its_promise_not_to_vote(kind: str) -> None:
     node = _follower()
     node.step(heartbeat(1))
-    node.raw.apply_conf_change(change("l1" if kind == "learner" else "r1"))
+    hand_out(node, change("l1" if kind == "learner" else "r1"))
+    node.finish()
     _later_term(node)
     assert not _votes(node)
 

@@ -98,16 +98,24 @@ def test_demoted_leader_commits_proposals_without_step_down_on_removal() -> None
 def test_removed_leader_does_not_count_its_own_ack_toward_commit() -> None:
     for async_storage_writes in (False, True):
         node = ready_leader(step_down_on_removal=False, async_storage_writes=async_storage_writes)
+        node.raw.propose_conf_change(change("r1"))
+        node.settle()
+        node.raw.step(acked(2, node.term))
+        node.begin()  # hands out the removal
         node.raw.propose(b"x")
-        node.raw.apply_conf_change(change("r1"))
+        if async_storage_writes:
+            node.append()
+            node.apply_next()
+        else:
+            node.finish()
         if async_storage_writes:
             node.begin()
             response = of_type(node.append_work[0].responses, MSG_APP_RESP)[-1]
             node.raw.step_storage(response)
         else:
             node.settle()
-        for follower, committed in (2, 1), (3, 2):  # With the leader's own ack, the first would make a quorum.
-            node.raw.step(Message(MSG_APP_RESP, 1, follower, node.term, index=2))
+        for follower, committed in (2, 2), (3, 3):  # With the leader's own ack, the first would make a quorum.
+            node.raw.step(Message(MSG_APP_RESP, 1, follower, node.term, index=3))
             assert node.commit == committed
 
 
@@ -392,9 +400,11 @@ def test_node_does_not_warn_of_a_missing_apply_conf_change_call_if_the_call_was_
 
 
 @BOTH_MODES
-def test_forgotten_apply_conf_change_call_logs_a_warning_even_after_an_earlier_extra_call(asynchronous: bool) -> None:
+def test_without_the_guard_a_forgotten_call_logs_a_warning_even_after_an_extra_one(
+    asynchronous: bool,
+) -> None:
     logger = _Warnings()
-    node = ready_leader(logger=logger, async_storage_writes=asynchronous)
+    node = ready_leader(logger=logger, async_storage_writes=asynchronous, guard_loop=False)
     node.raw.propose_conf_change(change("l4"))
     node.raw.apply_conf_change(change("v0"))
     commit(node)

@@ -11,7 +11,7 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from harness import Host, append, change, config_of, follow, host, leader, snapshot_message
+from harness import Host, append, change, commit_change, config_of, follow, host, leader, snapshot_message
 
 from pyraft import (
     COMPILED,
@@ -82,9 +82,7 @@ def lone() -> Host:
 def removed() -> Host:
     """Leads although it is no member any more."""
     made = leader(voters=(1, 2), step_down_on_removal=False)
-    follow(made, 2)
-    made.raw.apply_conf_change(ConfChange(REMOVE_NODE, 1))
-    made.settle()
+    commit_change(made, ConfChange(REMOVE_NODE, 1), 2)
     return made
 
 
@@ -97,8 +95,7 @@ def transferring() -> Host:
 
 def joint() -> Host:
     made = leading()
-    made.raw.apply_conf_change(change("v5", TRANSITION_JOINT_EXPLICIT))
-    made.settle()
+    commit_change(made, change("v5", TRANSITION_JOINT_EXPLICIT), 2, 3)
     return made
 
 

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from harness import Host, append, change, host, snapshot_message
+from harness import Host, append, change, hand_out, host, snapshot_message
 from test_misuse import (
     BOOL_IS_INT,
     Make,
@@ -36,11 +36,13 @@ from pyraft import (
     SnapshotStatus,
     TransferRefusal,
 )
+from raftpb import encode_conf_change_v2
 from raftpb.codec import encode_conf_change
 from raftpb.confchange import ConfChange, ConfChangeV2, parse_changes
 from raftpb.enums import (
     ADD_LEARNER_NODE,
     ENTRY_CONF_CHANGE,
+    ENTRY_CONF_CHANGE_V2,
     ENTRY_NORMAL,
     MSG_APP_RESP,
     MSG_PROP,
@@ -72,7 +74,9 @@ from raftpb.message import (
     ],
 )
 def test_applying_an_invalid_conf_change_raises_and_changes_nothing(make: Make, asked: Any, text: str) -> None:
-    unchanged(make(), lambda made: made.raw.apply_conf_change(asked), ConfChangeError, text)
+    made = host(conf_state=make().raw.status().config.conf_state())
+    hand_out(made, asked.as_v2() if asked else change())
+    unchanged(made, lambda made: made.raw.apply_conf_change(asked), ConfChangeError, text)
 
 
 def test_conf_change_covered_by_a_snapshot_does_not_alter_the_configuration() -> None:
@@ -81,7 +85,9 @@ def test_conf_change_covered_by_a_snapshot_does_not_alter_the_configuration() ->
     """
     made = host(async_storage_writes=True)
     added = Entry(ENTRY_CONF_CHANGE, 1, 1, encode_conf_change(ConfChange(ADD_LEARNER_NODE, 4)))
-    made.raw.step(append(1, entries=[added], commit=1))
+    nobody = ConfChangeV2(parse_changes("r1 r2 r3"), TRANSITION_JOINT_EXPLICIT)
+    impossible = Entry(ENTRY_CONF_CHANGE_V2, 1, 2, encode_conf_change_v2(nobody))
+    made.raw.step(append(1, entries=[added, impossible], commit=2))
     made.begin()
     made.append()
     made.begin()
@@ -91,7 +97,7 @@ def test_conf_change_covered_by_a_snapshot_does_not_alter_the_configuration() ->
     of_the_entry = ConfState((1, 2, 3), (4,))
     assert made.raw.apply_conf_change(ConfChange(ADD_LEARNER_NODE, 4)) == of_the_entry, "what belongs to its index"
     with pytest.raises(ConfChangeError):
-        made.raw.apply_conf_change(ConfChangeV2(parse_changes("r1 r2 r3"), TRANSITION_JOINT_EXPLICIT))
+        made.raw.apply_conf_change(nobody)
     assert made.raw.status().config.conf_state() == members
     made.raw.step_storage(work.responses[0])
     made.settle()

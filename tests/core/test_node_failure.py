@@ -201,6 +201,18 @@ def elected(**knobs: Any) -> TroubledHost:
     return made
 
 
+def changing() -> TroubledHost:
+    """Like `elected`, and a committed membership change is handed out."""
+    made = elected()
+    made.raw.propose_conf_change(change("l9"))
+    made.settle()
+    made.raw.step(acked(made.last, made.term, from_=3))
+    made.begin()
+    made.raw.step(acked(2, made.term))
+    made.raw.report_unreachable(2)
+    return made
+
+
 def fresh_leader() -> TroubledHost:
     """Leads, but nobody has answered, and what is committed lies on disk only."""
     made = settled()
@@ -259,7 +271,7 @@ FAILING: dict[str, tuple[Scene, str, Callable[[TroubledHost], object]]] = {
     "propose: entries": (elected, "entries", lambda made: made.raw.propose(b"x")),
     "propose_conf_change: term": (elected, "term", lambda made: made.raw.propose_conf_change(change("l9"))),
     "propose_conf_change: log": (elected, "log", lambda made: made.raw.propose_conf_change(None)),
-    "apply_conf_change: entries": (elected, "entries", lambda made: made.raw.apply_conf_change(change("l9"))),
+    "apply_conf_change: entries": (changing, "entries", lambda made: made.raw.apply_conf_change(change("l9"))),
     "read_index: term": (fresh_leader, "term", lambda made: made.raw.read_index(b"r")),
     "campaign: log": (settled, "log", lambda made: made.raw.campaign()),
     "campaign: entries": (restarted, "entries", lambda made: made.raw.campaign()),

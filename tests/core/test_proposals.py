@@ -11,6 +11,7 @@ from harness import (
     acked,
     append,
     change,
+    commit_change,
     elect,
     follow,
     heartbeat,
@@ -65,8 +66,8 @@ def test_proposed_data_is_stored_as_immutable_bytes(data: bytes | bytearray | me
     assert type(node.applied[-1].data) is bytes
 
 
-def test_an_empty_proposal_is_appended_and_applied() -> None:
-    node = leader(voters=(1,))
+def test_without_the_guard_an_empty_proposal_is_appended_and_applied() -> None:
+    node = leader(voters=(1,), guard_loop=False)
     node.settle()
     node.raw.propose(b"")
     node.settle()
@@ -144,7 +145,7 @@ def _not_forwarding() -> Host:
 
 def _removed() -> Host:
     node = leader(step_down_on_removal=False)
-    node.raw.apply_conf_change(change("r1"))
+    commit_change(node, change("r1"), 2, 3)
     return node
 
 
@@ -195,12 +196,15 @@ def test_proposal_drop_reason_precedence_is_leader_removed_then_transferring_the
     waiting is least likely to resolve: removal first, and then the transfer.
     """
     node = leader(step_down_on_removal=False, max_uncommitted_entries_size=1)
-    node.raw.propose(b"x")
+    follow(node, 2, 3)
+    node.raw.propose_conf_change(change("r1"))  # its payload reaches the limit
+    node.settle()
     node.raw.transfer_leader(2)
     with pytest.raises(ProposalDroppedError) as caught:
         node.raw.propose(b"y")
     assert caught.value.reason is DropReason.TRANSFERRING
-    node.raw.apply_conf_change(change("r1"))
+    node.raw.step(acked(node.last, node.term, from_=3))
+    node.apply(node.begin().committed_entries)
     with pytest.raises(ProposalDroppedError) as caught:
         node.raw.propose(b"y")
     assert caught.value.reason is DropReason.NOT_MEMBER
@@ -249,7 +253,7 @@ def test_uncommitted_size_limit_admits_an_oversized_first_proposal_and_empty_pro
     node = leader(max_uncommitted_entries_size=1)
     follow(node, 2, 3)
     node.raw.propose(b"far too large")
-    node.raw.propose(b"")
+    node.raw.step(proposal(b""))
     assert uncommitted(node) == 13
     with pytest.raises(ProposalDroppedError):
         node.raw.propose(b"x")
@@ -297,8 +301,8 @@ def test_uncommitted_size_is_the_sum_of_unapplied_payloads(
             follow(node, 2)
         else:
             try:
-                node.raw.propose(bytes(size))
-            except ProposalDroppedError:
+                node.raw.step(proposal(bytes(size)))
+            except ForwardedProposalDroppedError:
                 assert before > 0 < size
                 assert before + size > limit
             else:

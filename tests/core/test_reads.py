@@ -636,7 +636,7 @@ def test_leader_gains_a_read_lease_once_demoting_a_voter_makes_past_heartbeat_re
 
 
 def test_new_leader_answers_a_waiting_read_once_removing_a_voter_lets_it_commit_in_its_term() -> None:
-    node = host((1, 1), voters=(1, 2), commit=1, pre_vote=False)
+    node = host((1, 1), voters=(1, 2), commit=1, pre_vote=False, guard_loop=False)  # etcd takes the call at any time
     node.storage.append([Entry(ENTRY_CONF_CHANGE_V2, 1, 3, encode_conf_change_v2(change("r2")))])
     node = node.restart()
     elect(node)
@@ -689,7 +689,7 @@ def test_read_index_may_be_at_most_2_to_the_32_beyond_the_log() -> None:
     node = forwarding(b"r")
     for index in (2**32 + 1, 2**32):
         node.step(Message(MSG_READ_INDEX_RESP, 1, 2, 1, index=index, entries=[Entry(data=b"r")]))
-    assert node.read_states == [ReadState(2**32, b"r")]
+    assert node.raw.export_state().read_states == (ReadState(2**32, b"r"),)
     assert node.raw.status().anomalies.ignored_read_answers == 1
 
 
@@ -721,7 +721,7 @@ def test_reads_are_numbered_from_1_again_after_a_term_whose_reads_were_all_answe
 def test_postponed_read_of_the_last_voter_skips_the_heartbeat_with_single_voter_reads_need_commit(
     on: bool, beats: list[tuple[int, bytes]]
 ) -> None:
-    node = leader(voters=(1, 2), single_voter_reads_need_commit=on)
+    node = leader(voters=(1, 2), single_voter_reads_need_commit=on, guard_loop=False)  # etcd takes the call at any time
     node.raw.read_index(b"r")
     node.raw.apply_conf_change(change("l2"))
     assert contexts(node.settle()) == beats

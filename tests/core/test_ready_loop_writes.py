@@ -142,9 +142,9 @@ def test_node_has_advanced_when_its_role_is_reported_and_then_each_read_is_answe
     read_at(lone, 3, 2, 1)
     lone.take()
     first = ["send", "persist"] if is_async else ["persist", "send"]
-    assert lone.app.calls == [*first, "apply", (2, 2, 2), "answer_reads"]
+    assert lone.app.calls == [*first, "apply", (2, 2, 2), "answer_reads", "answer_reads"]  # for 1, then for 2
     lone.take(heartbeat(2, commit=3))
-    assert lone.app.reads == [(b"2", 1), (b"1", 1), (b"3", 2)]
+    assert lone.app.reads == [(b"1", 1), (b"2", 1), (b"3", 2)]
 
 
 @pytest.mark.parametrize("duty", ["channel", "restore", "answer_reads"])

@@ -29,9 +29,10 @@ from pyraft import (
 )
 from pyraft.core.errors import ConfChangeError, StepError
 from pyraft.core.tracker.progress import Progress
-from raftpb.codec import decode_change, decode_message, encode_message
+from raftpb.codec import decode_change, decode_message, encode_conf_change_v2, encode_message
 from raftpb.confchange import AnyConfChange, ConfChangeV2, parse_changes
 from raftpb.enums import (
+    ENTRY_CONF_CHANGE_V2,
     ENTRY_NORMAL,
     MSG_APP,
     MSG_APP_RESP,
@@ -383,6 +384,27 @@ def leader(terms: Sequence[int] = (), **knobs: Any) -> Host:
 def follow(leading: Host, *ids: int) -> list[Message]:
     """Let followers acknowledge a lone leader's whole log; return what it sends then."""
     return leading.step(*[acked(leading.last, leading.term, from_=id) for id in ids])
+
+
+def hand_out(node: Host, *changes: ConfChangeV2) -> None:
+    """Let a lone follower of node 2 hand out these changes as committed, and leave it to the test to apply them."""
+    node.settle()
+    term, last = max(node.term, 1), node.last
+    entries = [
+        Entry(ENTRY_CONF_CHANGE_V2, term, index, encode_conf_change_v2(one))
+        for index, one in enumerate(changes, last + 1)
+    ]
+    node.step(append(term, (node.storage.term(last), last), entries, to=node.id))
+    node.raw.step(heartbeat(term, commit=node.last, to=node.id))
+    assert node.begin().committed_entries[-len(entries) :] == entries
+
+
+def commit_change(leading: Host, wanted: AnyConfChange, *followers: int) -> list[Message]:
+    """Let a lone leader commit and apply a membership change with these followers; return what it sends then."""
+    follow(leading, *followers)
+    leading.raw.propose_conf_change(wanted)
+    leading.settle()
+    return follow(leading, *followers)
 
 
 class Cluster:

@@ -245,7 +245,7 @@ class RandomCluster:
 
     def propose(self, member: Member, which: int) -> None:
         try:
-            member.raw.propose(b"data" * (which % 17))
+            member.raw.propose(b"data" * (which % 17) or b"d")
         except ProposalDroppedError as error:
             self.said.append(repr(error))
         self._note(member)

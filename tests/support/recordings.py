@@ -12,6 +12,7 @@ import random_cluster
 from random_cluster import RandomCluster, random_moves
 
 from pyraft import Config, CoreState, MemoryStorage, NullLogger, Peer, Ready
+from raftpb import EntryType, decode_change
 from rafttest.record import DamagedRecordingError, Player, RecordingNode, read_segment
 from rafttest.record.format import MAGIC, Chain, Record, RecordKind, Segment
 from rafttest.record.ring import segments
@@ -84,6 +85,9 @@ class Alone:
         self.storage.append(ready.entries)
         if ready.hard_state is not None:
             self.storage.set_hard_state(ready.hard_state)
+        for entry in ready.committed_entries:
+            if entry.type is not EntryType.EntryNormal:
+                self.node.apply_conf_change(decode_change(entry))
 
     def write(self, data: bytes) -> None:
         self.node.propose(data)
