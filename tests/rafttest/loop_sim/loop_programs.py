@@ -89,7 +89,7 @@ class Tutorial(TutorialMain):
 
     @asynccontextmanager
     async def start(self, place):
-        with SqliteStorage("node.db", create=place.is_first_start, strict=True) as storage:
+        with SqliteStorage("node.db", create=place.is_first_start) as storage:
             node = self.create_node(place, storage)
             async with self.transport(node) as transport, running(self.replica(node, storage, transport)) as replica:
                 yield replica
@@ -210,7 +210,7 @@ class DrivenReplica(TUTORIAL.Replica, Duties):
 class AsyncWrites(Tutorial):
     @asynccontextmanager
     async def start(self, place):
-        with SqliteStorage("node.db") as storage:
+        with SqliteStorage("node.db", create=place.is_first_start) as storage:
             node = RawNode(Config(id=place.id, storage=storage, async_storage_writes=True))
             if place.is_first_start and not place.joins:
                 node.bootstrap([Peer(id) for id in place.peers])

@@ -37,9 +37,11 @@ def starts_from_a_snapshot_of_itself(_, create, place, storage):
 
 @instead_of(TUTORIAL.Replica, "apply_entry")
 def adds_its_own_learner(replica, apply, entry):
-    apply(entry)
+    """The core counts the calls, but cannot know that the last initial member was replaced by a learner."""
     if entry.index == 3:
         replica.node.apply_conf_change(ConfChange(ConfChangeType.ConfChangeAddLearnerNode, 5 + replica.node.config.id))
+    else:
+        apply(entry)
 
 
 @instead_of(TUTORIAL.Replica, "apply_entry")

@@ -119,6 +119,8 @@ def test_simulator_detects_a_ready_that_is_saved_without_a_sync():
         async for ready in replica.transport.readies():
             parts = {name: getattr(ready, name) for name in ("snapshot", "entries", "hard_state")}
             replica.storage.save(SimpleNamespace(**parts, must_sync=False))
+            for entry in ready.committed_entries:
+                replica.apply_entry(entry)
             replica.node.advance()
 
     assert first_violation(with_replica(run=run_without_sync)).invariant == "saved-first"
