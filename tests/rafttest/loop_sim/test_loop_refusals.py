@@ -16,7 +16,7 @@ from raftpb import ConfChange, ConfChangeType
 from rafttest.loop_sim import run
 from rafttest.loop_sim.options import FAULT_SHARES
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 
 ONLY_POWER = [name for name in FAULT_SHARES if name not in ("power", "last-blackout")]
 SECRET = Secret(secrets.token_hex(32))
@@ -128,7 +128,6 @@ def test_first_start_that_the_program_ends_is_repeated_unless_it_has_created_the
     assert starts[:3] == [True, not has_created, False]
 
 
-@pytest.mark.long
 def test_no_power_loss_hits_a_node_that_is_still_in_its_first_start():
     """The new node never gets as far as its storage, and is not added, so the run goes on without it."""
     starts = []

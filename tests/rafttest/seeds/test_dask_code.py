@@ -118,10 +118,10 @@ def test_worker_with_another_pyraft_is_refused_by_a_simulator_without_a_class_of
     assert "restart the workers" in errors
 
     shutil.copy(ROOT / "rafttest/seeds/worker_code.py", theirs / "rafttest/seeds")
-    with (theirs / "rafttest/seeds/seed.py").open("a") as file:
+    with (theirs / "rafttest/seeds/campaign.py").open("a") as file:
         file.write("LIMIT = 2\n")
     with cluster_with_a_worker_in(theirs) as address:
         code, errors, stored = simulate(tmp_path, address, "sim")
     assert (code, stored) == (2, 0), errors
     assert REFUSAL in errors
-    assert "rafttest.seeds.seed" in errors
+    assert "rafttest.seeds.campaign" in errors
