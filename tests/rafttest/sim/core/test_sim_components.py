@@ -183,7 +183,7 @@ changes = st.builds(ConfChangeV2, st.lists(steps, max_size=3), st.sampled_from(T
 def test_reference_model_and_raw_node_give_the_same_result_for_each_conf_change(asked: list[ConfChangeV2]) -> None:
     storage = MemoryStorage()
     storage.apply_snapshot(START)
-    node = RawNode(Config(id=1, storage=storage, logger=NullLogger()))
+    node = RawNode(Config(id=1, storage=storage, logger=NullLogger(), guard_loop=False))  # etcd's rules, without a log
     conf = START.metadata.conf_state
     for one in asked:
         following = oracle.change(conf, one)

@@ -34,6 +34,7 @@ NOT_DRAWN = {
     "max_entry_size": "one limit; `oversized` proposes beyond it",
     "applied": "the simulator's machine lives in memory and starts from its snapshot; tests/core/test_restore.py",
     "conf_state": "as `applied`",
+    "guard_loop": "always on; `sim-host` runs the core without it",
     "disable_conf_change_validation": "for tools: unchecked changes break the laws of membership; tests/traces has it",
 }
 

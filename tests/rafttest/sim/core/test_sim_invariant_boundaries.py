@@ -147,7 +147,7 @@ def test_reference_model_and_raw_node_agree_on_the_result_of_random_conf_changes
     conf = ConfState((1, 2, 3), (4,))
     storage = MemoryStorage()
     storage.apply_snapshot(Snapshot(b"", SnapshotMetadata(conf, 2, 1)))
-    node = RawNode(Config(id=9, storage=storage, logger=NullLogger()))
+    node = RawNode(Config(id=9, storage=storage, logger=NullLogger(), guard_loop=False))  # etcd's rules, without a log
     for change in changes:
         expected = oracle.change(conf, change)
         if expected is None:

@@ -33,7 +33,7 @@ from rafttest.sim.core.cluster.node import SimNode
 from rafttest.sim.core.cluster.snapshot_stream import Streams
 from rafttest.sim.core.cluster.state_machine import Machine
 from rafttest.sim.core.draw import draw
-from rafttest.sim.core.options import faults_of, without
+from rafttest.sim.core.options import WIPED, faults_of, without
 from rafttest.sim.core.run import run
 from rafttest.sim.core.schedule import TICK
 
@@ -230,6 +230,12 @@ reverses_pieces = instead_of(Streams, "_take_piece")(lambda _, take, piece, data
 LEADER, CANDIDATE = SoftState(0, Role.StateLeader), SoftState(0, Role.StateCandidate)
 STRANGERS = ConfState(voters=[9])
 
+
+def stay_silent_after_a_loss(raw, m):
+    if m.type not in (MSG_PRE_VOTE, MSG_VOTE) or not raw.basic_status().log_loss_suspected:
+        raw.step(m)
+
+
 MISTAKES = [
     finds("S1: .* both led term", status(when=follows, soft_state=LEADER)),
     finds("S1: .* sends .* led by", sends(MSG_HEARTBEAT_RESP, type=MSG_HEARTBEAT)),
@@ -289,6 +295,7 @@ MISTAKES = [
     finds("S14: .* do not meet", changes_lead_to(voters=[1], voters_outgoing=[1]), **CHANGES),
     finds("S15: .* no voter", status(when=lambda s: not s.is_member, soft_state=CANDIDATE), spares=1),
     finds("S16: .* does it again", ready(read_states=lambda r: r.read_states * 2)),
+    finds("S16: .* having applied", ready(**each("read_states", index=lambda read: read.index + 9))),
     finds("S16: .* committed when asked", ready(**each("read_states", index=1))),
     finds("S17: .* committed when asked", ready(**each("read_states", index=1)), lease_reads=True),
     finds("S18: .* none of these is possible", reads_nothing),
@@ -319,10 +326,11 @@ MISTAKES = [
     finds("D8: .* goes on", core(campaign=hide_failure), intervals={**LOAD, "read_fails": 10}),
     finds("N11: sent .* received", patch.object(frame, "encode_message", lambda _: b""), has_wire=True),
     finds("N11: the snapshot in pieces", reverses_pieces, **SNAPSHOTS, piece_bytes=32),
+    finds("L1: .* after a disk loss", core(step=stay_silent_after_a_loss), disk_loss=WIPED, ticks=80),
     finds("L7: .* has been handing over", status(when=leads, lead_transferee=9)),
     finds("L8: the leader changed again", idle_leader(lambda node, _, peer: node.raw.transfer_leader(peer))),
     finds("L8: the leader is gone", config(pre_vote=False)),
-    finds("L9: the log .* grew", idle_leader(lambda node, *_: node.raw.propose(b""))),
+    finds("L9: the log .* grew", idle_leader(lambda node, *_: node.raw.propose_conf_change(None))),
     finds("L9: .* snapshots were sent", idle_leader(send_snapshot)),
     finds("L9: .* messages were sent", ready(messages=lambda r: r.messages * 2), ticks=0),
     finds("L10: .*no leader", cannot_campaign_beside_a_cut, voters=5, ticks=0),
@@ -357,3 +365,8 @@ def test_seed_does_not_repeat_if_the_cores_ignore_its_random_numbers():
     numbers = count()
     with config(random=lambda _: Random(next(numbers))), pytest.raises(Violation, match=r"event \d+ of seed 1 is"):
         check_repeats(1, lambda seed: run_seed(seed, ticks=0).last_events)
+
+
+def test_group_elects_another_leader_after_a_disk_loss_that_keeps_it_from_recovering():
+    result = run_seed(1, disk_loss=WIPED, ticks=80)
+    assert (result.violation, result.counts["elections after a disk loss"]) == (None, 1)
