@@ -103,8 +103,8 @@ async def carry_messages(trial):
     sender, receiver = RawNode(config_of(1, storage)), RawNode(config_of(2, MemoryStorage()))
     lead(sender, storage)
     async with (
-        trial.call(Transport, sender, group="g", peers=peers, listen=peers[1]) as transport,
-        Transport(receiver, group="g", peers=peers) as other,
+        trial.call(Transport, sender, group="g", peers=peers, listen=peers[1], insecure=True) as transport,
+        Transport(receiver, group="g", peers=peers, insecure=True) as other,
     ):
         trial.call(transport.remove_peer, 2)
         trial.call(transport.add_peer, 2, peers[2])

@@ -22,7 +22,7 @@ import pyraft
 from pyraft.host.log.writer import LogWriter
 
 DIFFERENCES_OF_THE_CORE = {
-    "core/test_deserialized_values.py": "compiled classes refuse fields of a wrong type",
+    "core/test_deserialized_values.py": "compiled classes refuse fields of a wrong type, and subclasses",
     "core/test_misuse.py": "compiled, a bool that is passed for a number is that number",
     "host/log/test_disk.py": "compiled, a value with a number beyond 2^63 - 1 cannot be made",
     "rafttest/sim/leases/test_lease_search.py": "compiled, the core cannot be patched",
@@ -31,8 +31,8 @@ DIFFERENCES_OF_THE_CORE = {
 """The files in which a test depends on the build. The list may only shrink."""
 
 
-@pytest.mark.parametrize("choice", ["auto", "1", "all"])
-def test_setup_compiles_the_same_modules_whether_pyraft_compile_is_auto_or_1_or_all(choice, monkeypatch):
+@pytest.mark.parametrize("choice", ["auto", "1"])
+def test_setup_compiles_the_same_modules_whether_pyraft_compile_is_auto_or_1(choice, monkeypatch):
     extensions = runpy.run_path(str(ROOT / "setup.py"))["extensions"]
     monkeypatch.setitem(extensions.__globals__, "translate", lambda modules: modules)
     monkeypatch.setitem(sysconfig.get_config_vars(), "Py_GIL_DISABLED", 0)

@@ -1,9 +1,11 @@
-"""Values as a program's own serializer returns them: numbers or names for types, tuples for lists, text for bytes."""
+"""What only the interpreted build takes: numbers or names for types, tuples for lists, a subclass of MemoryStorage."""
 
 import json
 from fractions import Fraction
+from unittest.mock import Mock
 
 import pytest
+from harness import Host, config_of, elect, of_type, rejected
 from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 from random_cluster import SETTINGS, RandomCluster, random_moves
@@ -116,3 +118,18 @@ def test_sqlite_save_raises_type_error_and_writes_nothing_for_a_mistyped_entry_f
     with SqliteStorage(tmp_path / "log.db") as log:
         assert log.entries(1, log.last_index() + 1, NO_LIMIT) == [first, second]
         assert log.initial_state()[0].is_empty()
+
+
+def test_a_leader_calls_the_methods_that_a_subclass_of_memory_storage_overrides():
+    class DataElsewhere(MemoryStorage):
+        def snapshot(self):
+            return Snapshot(b"from elsewhere", super().snapshot().metadata)
+
+    storage = DataElsewhere()
+    storage.apply_snapshot(Snapshot(b"", SnapshotMetadata(ConfState([1, 2, 3]), 4, 1)))
+    storage.term = Mock(wraps=storage.term)
+    node = Host(config_of(1, storage))
+    elect(node)
+    (sent,) = of_type(node.step(rejected(4, node.term)), MessageType.MsgSnap)
+    assert sent.snapshot.data == b"from elsewhere"
+    assert storage.term.called

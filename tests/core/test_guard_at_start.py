@@ -1,12 +1,9 @@
 """`Config.guard_loop` at a start: what proves a mistake is refused, and every documented restart is not."""
 
-from unittest.mock import Mock
-
 import pytest
-from harness import Host, config_of, elect, log_of, of_type, rejected, storage_of
+from harness import Host, config_of, elect, log_of, storage_of
 
 from pyraft import (
-    COMPILED,
     Config,
     ConfigError,
     MemoryStorage,
@@ -17,7 +14,7 @@ from pyraft import (
     StorageError,
 )
 from pyraft.io import SqliteStorage
-from raftpb import ConfState, Entry, EntryType, HardState, MessageType, Snapshot, SnapshotMetadata
+from raftpb import ConfState, Entry, EntryType, HardState, Snapshot, SnapshotMetadata
 from rafttest.record import Player, RecordingNode, read_segment
 
 MEMBERS = ConfState((1, 2, 3))
@@ -201,19 +198,3 @@ def test_a_recording_node_refuses_an_unread_snapshot_too_and_its_recording_repla
     player = Player(read_segment(path))
     assert player.play() is None
     assert player.node.basic_status().applied == 5
-
-
-@pytest.mark.skipif(COMPILED, reason="the compiled class cannot be subclassed")
-def test_a_leader_calls_the_methods_that_a_subclass_of_memory_storage_overrides():
-    class DataElsewhere(MemoryStorage):
-        def snapshot(self):
-            return Snapshot(b"from elsewhere", super().snapshot().metadata)
-
-    storage = DataElsewhere()
-    storage.apply_snapshot(Snapshot(b"", SnapshotMetadata(MEMBERS, 4, 1)))
-    storage.term = Mock(wraps=storage.term)
-    node = Host(config_of(1, storage))
-    elect(node)
-    (sent,) = of_type(node.step(rejected(4, node.term)), MessageType.MsgSnap)
-    assert sent.snapshot.data == b"from elsewhere"
-    assert storage.term.called

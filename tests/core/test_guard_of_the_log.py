@@ -167,6 +167,12 @@ def test_a_node_without_members_takes_only_a_log_that_begins_with_them(voters, f
     assert caplog.text.count("does not begin with the initial members") == 1 - last
 
 
+def test_a_joiner_takes_later_entries_before_it_has_applied_the_initial_members():
+    node = host(voters=())
+    node.step(append(1, entries=[Entry(EntryType.EntryConfChange, 1, 1)]), append(1, (1, 1), log_of([1], 2)))
+    assert node.last == 2
+
+
 @MODES
 @pytest.mark.parametrize("founders", [(1,), (1, 2, 3)])
 def test_a_joiner_without_members_never_leads_alone_or_costs_the_leader_and_a_snapshot_heals_it(founders, asynchronous):
