@@ -310,6 +310,8 @@ def test_each_read_comes_in_the_ready_after_its_index_is_applied_whatever_the_or
     node = lagging(async_storage_writes=asynchronous)
     for index in (3, 1, 2, 0):
         confirm_read(node, index)
+    node.take()
+    assert not node.raw.has_ready()
     node.settle()
     assert [read.index for read in node.read_states] == [0]
     for commit in (1, 2, 3):

@@ -356,7 +356,7 @@ def test_the_writes_of_a_second_cluster_that_is_emptied_are_left_only_in_its_bac
 
 @both_ways
 def test_a_new_raw_node_applies_each_entry_once_only_to_a_rebuilt_state(tmp_path, request, is_followed):
-    storage, state = SqliteStorage(tmp_path / "node.db"), []
+    storage, state = SqliteStorage(tmp_path / "node.db", create=True), []
     request.addfinalizer(storage.close)
 
     def drive(node):

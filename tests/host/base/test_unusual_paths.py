@@ -25,7 +25,7 @@ def test_sqlite_storage_treats_a_uri_like_path_as_a_file_name(name, tmp_path, mo
     monkeypatch.chdir(tmp_path)
     path = Path(name.format(tmp_path))
     for _ in range(2):
-        SqliteStorage(path).close()
+        SqliteStorage(path, create=True).close()
     assert path.stat().st_size
 
 

@@ -162,7 +162,7 @@ def test_retries_of_a_failed_checkpoint_share_one_descriptor_and_each_drops_the_
     assert reopened(place) == acknowledged
 
 
-def test_storage_survives_a_failed_checkpoint_of_its_very_first_start(home, cache):
+def test_storage_survives_a_failed_checkpoint_of_its_very_first_start(home):
     class Failing(sqlite3.Connection):
         def close(self):
             shutil.copytree(home / "first", home / "second", dirs_exist_ok=True)
@@ -170,11 +170,11 @@ def test_storage_survives_a_failed_checkpoint_of_its_very_first_start(home, cach
             raise sqlite3.OperationalError("disk I/O error")
 
     with patch.object(sqlite3, "connect", partial(sqlite3.connect, factory=Failing)), pytest.raises(StorageError):
-        SqliteStorage(home / "first" / "log")
-    cache.fail_sync(path := home / "second" / "log")
-    SqliteStorage(path).close()
-    cache.evict()
-    with SqliteStorage(path, create=False) as storage:
+        SqliteStorage(home / "first" / "log", create=True)
+    path = home / "second" / "log"
+    assert not path.exists(), "a file whose pages may be unwritten has not got its name"
+    SqliteStorage(path, create=True).close()
+    with SqliteStorage(path) as storage:
         assert storage.last_index() == 0
 
 
@@ -200,7 +200,7 @@ def test_sqlite_log_opens_if_the_advice_is_refused_and_is_locked_until_its_conne
 def test_sqlite_log_stays_in_the_cache_when_it_is_created_and_after_a_stop(home, monkeypatch):
     monkeypatch.setattr(os, "posix_fadvise", advise := Mock())
     for _ in range(2):
-        SqliteStorage(home / "log").close()
+        SqliteStorage(home / "log", create=True).close()
         SqlitePlace(home / "node").open().close()
     advise.assert_not_called()
 

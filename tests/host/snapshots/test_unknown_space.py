@@ -47,7 +47,7 @@ def test_host_makes_snapshots_and_reports_no_low_space_if_free_space_is_unknown(
 @pytest.mark.usefixtures("silent_disk")
 def test_sqlite_storage_keeps_a_large_snapshot_if_free_space_is_unknown(tmp_path):
     data = bytes(INLINE_BYTES + 1)
-    with SqliteStorage(tmp_path / "log") as storage:
+    with SqliteStorage(tmp_path / "log", create=True) as storage:
         storage.save(Ready(entries=[Entry(EntryType.EntryNormal, 1, 1, b"")], hard_state=HardState(1, 0, 1)))
         storage.keep_snapshot(1, ConfState((1,)), data)
         assert storage.snapshot().data == data
