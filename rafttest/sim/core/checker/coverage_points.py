@@ -83,7 +83,6 @@ COVERAGE_POINTS: Final[Mapping[str, str]] = {
     "damaged logs refused": "a node refuses to start with corruption inside its log",
     "storage answers repeated": "a thread says twice that something is durable",
     "nodes that lost their disk and were noticed": "wiped or restored from a backup, and `log_loss_suspected` says so",
-    "elections after a disk loss": "a group that does not recover beside such a node gets a new leader",
     # the network
     "messages for somebody else refused": "delivered to the wrong node",
     "damaged messages caught": "by the checksum",
