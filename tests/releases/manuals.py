@@ -27,10 +27,9 @@ _PORT = re.compile(rf"\b(?:{'|'.join(_TENS)}|910)(?=\d\b|\{{)")
 def text_of(page):
     """Return the text of a page or a file, with the upgrade steps that breaks.py has for it."""
     text = (source_of(NEWEST) / page).read_text()
-    for step in breaks.UPGRADE_STEPS:
-        if step.page == page:
-            assert step.old in text, step
-            text = text.replace(step.old, step.new)
+    for edit in (edit for step in breaks.UPGRADE_STEPS for edit in step.edits() if edit.page == page):
+        assert edit.old in text, edit
+        text = text.replace(edit.old, edit.new)
     return text
 
 

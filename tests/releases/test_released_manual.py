@@ -8,7 +8,8 @@ import inspect
 import re
 import shlex
 import socket
-from contextlib import suppress
+from contextlib import closing, suppress
+from http.client import HTTPConnection
 from pathlib import Path
 from textwrap import indent
 
@@ -86,6 +87,8 @@ def expect_failure_without(step, reader, monkeypatch):
         for block in [*blocks_used_by(step.page), *fences_of(step.page)]:
             if block.title:
                 reader.save_block(block)
+        for name, number in step.saved.items():
+            reader.save(name, blocks_of(step.page)[number])
     else:
         reader.copy(Path(step.page).parent, Path(step.page).parent)
     reader.expect_failure(command, step.message)
@@ -153,8 +156,8 @@ def test_durable_loop_keeps_its_entries_when_all_nodes_are_killed(reader):
     assert indent(excerpt, "    ") in program
     reader.save("durable.py", program)
 
-    def run_until(count):
-        nodes = [reader.start("durable.py", id) for id in (1, 2, 3)]
+    def run_until(count, *flags):
+        nodes = [reader.start("durable.py", id, *flags) for id in (1, 2, 3)]
         first, second, third = ([node.stdout.readline() for _ in range(count)] for node in nodes)
         for node in nodes:
             node.kill()
@@ -163,7 +166,7 @@ def test_durable_loop_keeps_its_entries_when_all_nodes_are_killed(reader):
         assert all(re.fullmatch(r"\d+ b'hello from \d'\n", line) for line in first)
         return first
 
-    assert run_until(1) == run_until(2)[:1]
+    assert run_until(1, "--first-start") == run_until(2)[:1]
 
 
 def ask_until_ok(reader, nodes, id, command):
@@ -183,7 +186,7 @@ def ask_until_ok(reader, nodes, id, command):
 def test_ready_loop_tutorial_stores_keys_in_memory_on_disk_and_on_three_nodes(reader):
     reader.save_files(listed.OWN_LOOP_IN_STEPS.page)
     assert reader.run("one_node.py").endswith("the state is {'color': 'red'}\n")
-    reader.run("on_disk.py", "color", "red")
+    reader.run("on_disk.py", "color", "red", "--first-start")
     assert reader.run("on_disk.py", "size", "large").endswith("the state is {'color': 'red', 'size': 'large'}\n")
     nodes = {id: reader.start("node.py", id, "--first-start") for id in (1, 2, 3)}
     ask_until_ok(reader, nodes, 1, "set color red")
@@ -214,6 +217,30 @@ def test_released_own_loop_example_passes_its_simulation_tests(reader):
     """The manual tells users to copy `examples/own_loop` into their project."""
     reader.copy("examples/own_loop", "my_store")
     assert " passed " in reader.run("-m", "pytest", "my_store")
+
+
+def test_copy_of_the_released_own_loop_example_keeps_a_key_across_a_kill(reader):
+    def ask(method, body=None):
+        assert node.poll() is None
+        with suppress(OSError), closing(HTTPConnection("127.0.0.1", int(port), SECONDS)) as connection:
+            connection.request(method, "/color", body)
+            answer = connection.getresponse()
+            return answer.status < 500 and (answer.status, answer.read())
+
+    reader.copy("examples/own_loop", "my_store")
+    port = reader.here("9121")
+    command = ("-m", "my_store", "--cluster", reader.here("http://127.0.0.1:9021"), "--port", port)
+    node = reader.start(*command, "--first-start")
+    assert blocking_until(lambda: ask("PUT", b"red"), every=0.1) == (204, b"")
+    node.kill()
+    node.wait()
+    node = reader.start(*command)
+    assert blocking_until(lambda: ask("GET"), every=0.1) == (200, b"red")
+
+
+def test_copy_of_the_released_sqlite_example_keeps_its_log_across_a_restart(reader):
+    reader.copy("examples/sqlite_storage.py", "on_sqlite.py")
+    assert reader.run("on_sqlite.py") == "first life:  the log\nsecond life: the log survives\n"
 
 
 def test_copy_of_a_released_grpc_node_runs_the_script_of_its_manual(reader):

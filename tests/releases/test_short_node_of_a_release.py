@@ -24,11 +24,7 @@ def router(tmp_path):
 
 
 def run(router, names, *, example, library):
-    """A copy of the newest release's file that runs on today's library has the upgrade steps of breaks.py."""
     file = source_of(example) / "examples" / "maelstrom_node.py"
-    if example != library:
-        file = router.folder.parent / file.name
-        file.write_text(text_of(f"examples/{file.name}"))
     for name in names:
         router.start(name, file, partial(start, library))
 
@@ -57,6 +53,18 @@ def test_old_files_keep_the_keys_of_their_snapshot_and_their_log(router, tmp_pat
     run(router, NAMES, example=release if keeps_its_copy else TODAY, library=TODAY)
     router.write("n2", "new")
     assert_no_write_is_lost(router, [*keys, "new"])
+
+
+def test_copy_with_its_upgrade_step_starts_a_new_group_and_restarts(router, tmp_path):
+    file = tmp_path / "maelstrom_node.py"
+    file.write_text(text_of(f"examples/{file.name}"))
+    for key in ("first start", "restart"):
+        for name in list(router.processes):
+            router.kill(name)
+        for name in NAMES:
+            router.start(name, file, partial(start, TODAY))
+        router.write("n1", key)
+    assert_no_write_is_lost(router, ["first start", "restart"])
 
 
 def test_group_that_is_upgraded_node_by_node_loses_no_write(router):

@@ -3,7 +3,7 @@
 from contextlib import closing
 
 import pytest
-from released_code import TODAY, V0_2, run
+from released_code import TODAY, V0_2, V0_18, run
 
 from examples.file_storage import FileStorage
 from pyraft import Config, RawNode
@@ -29,7 +29,7 @@ def words_after_a_restart(directory, new_word):
     return words
 
 
-@pytest.mark.parametrize("release", [V0_2, "ddfbf184"])
+@pytest.mark.parametrize("release", [V0_2, V0_18])
 def test_converted_log_has_all_words_and_a_node_goes_on_with_it(tmp_path, release):
     log, directory = tmp_path / "words.log", tmp_path / "converted"
     run(release, "-m", "examples.durable_loop", log, "one", "два")

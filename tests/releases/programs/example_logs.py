@@ -5,6 +5,7 @@ Each log is opened twice, so its file has a part that an opening has rewritten, 
 
 import os
 import sys
+from inspect import signature
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -40,7 +41,8 @@ def file_storage():
     def save(entries=(), hard_state=None):
         log.save(SimpleNamespace(entries=list(entries), hard_state=hard_state, snapshot=None, must_sync=True))
 
-    log = FileStorage(FOLDER)
+    first_start = {"create": True} if "create" in signature(FileStorage).parameters else {}
+    log = FileStorage(FOLDER, **first_start)
     save(entries(2, 1, 25), HardState(2, 2, 10))
     log.keep_snapshot(9, MEMBERS, SNAPSHOT.data, spare=2)
     log.close()

@@ -25,7 +25,7 @@ def entries(term, first, last):
     ]
 
 
-log = SqliteStorage(sys.argv[1])
+log = SqliteStorage(sys.argv[1], create=True)
 if hasattr(log, "claim"):
     log.claim(1, "orders")
 save([Entry(EntryType.EntryNormal, 1, 1, b"replaced by the leader's snapshot")], HardState(1, 1, 0))

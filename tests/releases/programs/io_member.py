@@ -1,4 +1,4 @@
-"""A member of a group on `pyraft.io`: `io_member.py ID FOLDER ADDRESS...`.
+"""A member of a group on `pyraft.io`: `io_member.py ID FOLDER first-start|restart ADDRESS...`.
 
 Each line of standard input is a request: `lead`, `compact`, or a key to write. When it is done, the member checks its
 values, and prints as JSON its keys and how many snapshots it has received. It ends if a request takes a minute.
@@ -15,8 +15,8 @@ from pyraft import Config, Peer, ProposalDroppedError, RawNode
 from pyraft.io import SqliteStorage, Transport
 from raftpb import ConfState, EntryType, decode_change
 
-ME, PEERS = int(sys.argv[1]), dict(enumerate(sys.argv[3:], 1))
-log = SqliteStorage(f"{sys.argv[2]}/{ME}.db")
+ME, PEERS = int(sys.argv[1]), dict(enumerate(sys.argv[4:], 1))
+log = SqliteStorage(f"{sys.argv[2]}/{ME}.db", create=sys.argv[3] == "first-start")
 node = RawNode(Config(id=ME, storage=log))
 net = Transport(node, group="mixed", peers=PEERS)
 state = json.loads(log.snapshot().data or "{}")
