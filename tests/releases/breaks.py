@@ -31,7 +31,7 @@ UNEXPORTED: dict[str, str] = {
     "pyraft.host.conversion": "CONVERSION_FILE CONVERTED first_members is_converted write_groups",
     "pyraft.host.support": """
         FailedRequestError HELLO_BYTES Kind LATE_MILLISECONDS Lane MAX_ANSWER_BYTES QuietLog TcpServer abort crc32
-        decode_hello differing_from directory_of disk_space errno_of has_log is_loopback is_of_disk kind_of
+        decode_hello differing_from directory_of disk_space errno_of has_log is_of_disk kind_of
         needing_thread open_files_limit open_store outlive quorum_against refuse_traces remove remove_tree report_crash
         run_main split_frame to_thread
     """,
