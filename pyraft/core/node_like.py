@@ -250,5 +250,5 @@ class NodeProxy(NodeLike, Protocol):
 
     @property
     def raw(self) -> RawNode:
-        """The underlying RawNode that receives the calls."""
+        """The innermost RawNode, which receives the calls."""
         ...

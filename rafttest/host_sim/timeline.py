@@ -8,7 +8,6 @@ from __future__ import annotations
 from dataclasses import asdict, replace
 from typing import Final
 
-from pyraft import RawNode
 from raftpb.message import Message
 from rafttest.host_sim.cluster.cluster import Cluster
 from rafttest.host_sim.run import HostResult
@@ -97,5 +96,5 @@ class _Watcher:
         if node.host is None or GROUP not in node.host.groups:
             return None if before is None else replace(before, is_up=False)
         driver = node.host.groups[GROUP].driver
-        raw = driver.node if isinstance(driver.node, RawNode) else driver.node.raw
+        raw = driver.node.raw
         return self._inspector.see(id, raw, driver.storage, driver.state.index, before.conf if before else "")

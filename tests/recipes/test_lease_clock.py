@@ -89,7 +89,7 @@ def read_on_a_busy_leader(group):
 
 
 MISTAKES = {
-    read_on_a_learner_after_a_pause: ("self.tick()\n        self.raw.step", "self.raw.step"),
+    read_on_a_learner_after_a_pause: ("self.tick()\n        self.inner.step", "self.inner.step"),
     read_on_a_busy_leader: ("self.due += count * self.interval", "self.due = now + self.interval"),
 }
 
