@@ -22,13 +22,19 @@ class StateWatcher:
         self._empty_states = empty_states
         self._compared_index = 0
 
-    def compare_if_newer(self, handle: Any, *, has_core_advanced: bool) -> None:
-        """Check the state if it has reached a new index: that of `Program.applied`, or else that of the `RawNode`."""
+    def compare_if_newer(self, handle: Any, *, has_core_advanced: bool) -> bool:
+        """Check the state if it has reached a new index, and return True if it has.
+
+        The index is that of `Program.applied`, or else that of the `RawNode`.
+        """
         index = self._sim.program.applied(handle)
         if index is None and has_core_advanced:
             self._compare(self._core.applied, self._copy(handle))
         elif index is not None and index > max(self._compared_index, self._core.applied_at_start):
             self._compare(index, self._copy(handle))
+        else:
+            return False
+        return True
 
     def compare_restored(self, handle: Any) -> None:
         """Check the restored state when the Ready loop starts, because later entries could mask a faulty snapshot.

@@ -1,56 +1,37 @@
 """Which writes to a program's own files and SQLite databases survive a simulated power loss."""
 
-import asyncio
 import os
 import sqlite3
-from contextlib import ExitStack, closing
+from contextlib import closing
 from pathlib import Path
 
 import pytest
-from loop_programs import Tutorial
+from registers import Registers
 
 from rafttest.loop_sim import run
-from rafttest.loop_sim.scenario import Scenario
 
 pytestmark = pytest.mark.slow
 
 needs_sync_of_all = pytest.mark.skipif(not hasattr(os, "sync"), reason="there is no os.sync")
 
 
-@pytest.fixture
-def after_power_loss(monkeypatch):
-    """Give a function that lets one node call `act`, cuts its power, and returns what `look` sees at its restart.
+def after_power_loss(act, look):
+    """Let one node call `act`, cut its power, and return what `look` sees after its restart.
 
     `act` gets an ExitStack for what must stay open until the power fails.
     """
+    seen = []
 
-    async def cut_power_once(scenario):
-        cluster = scenario._cluster
-        machine = cluster.machines[cluster.add_machine()]
-        await asyncio.sleep(1)
-        machine.kill(loses_power=True)
-        await asyncio.sleep(5)
-        scenario._sim.report.end()
+    async def script(group):
+        await group.on(1, lambda node: act(node.stack))
+        group.kill(1, power=True)
+        await group.start(1)
+        seen.append(await group.on(1, lambda _: look()))
 
-    def play(act, look):
-        seen = []
-
-        class Acting(Tutorial):
-            async def start(self, place):
-                with ExitStack() as stack:
-                    if place.is_first_start:
-                        act(stack)
-                    else:
-                        seen.append(look())
-                    await asyncio.Event().wait()
-
-        result = run(1, program=Acting(), size=1, pages=None)
-        assert result, str(result)
-        (left,) = seen
-        return left
-
-    monkeypatch.setattr(Scenario, "play", cut_power_once)
-    return play
+    result = run(1, program=Registers(), size=1, pages=None, script=script)
+    assert result, str(result)
+    (left,) = seen
+    return left
 
 
 def write(name, text, mode="w", *, sync=True):
@@ -62,7 +43,7 @@ def write(name, text, mode="w", *, sync=True):
 
 
 def read_files():
-    return {path.name: path.read_text(encoding="ascii") for path in Path().iterdir()}
+    return {path.name: path.read_text(encoding="ascii") for path in Path().iterdir() if "raft.db" not in path.name}
 
 
 @pytest.mark.parametrize(
@@ -76,9 +57,7 @@ def read_files():
         ("a", True, "oldnew"),
     ],
 )
-def test_power_loss_drops_an_unsynced_write_but_keeps_the_truncation_from_opening_with_mode_w(
-    after_power_loss, mode, sync, left
-):
+def test_power_loss_drops_an_unsynced_write_but_keeps_the_truncation_from_opening_with_mode_w(mode, sync, left):
     def act(_):
         write("state", "old")
         write("state", "new", mode, sync=sync)
@@ -87,7 +66,7 @@ def test_power_loss_drops_an_unsynced_write_but_keeps_the_truncation_from_openin
 
 
 @pytest.mark.parametrize("move", ["rename", "replace", "remove", "unlink"])
-def test_synced_write_survives_after_the_file_is_renamed_or_its_first_link_removed(after_power_loss, move):
+def test_synced_write_survives_after_the_file_is_renamed_or_its_first_link_removed(move):
     def act(_):
         write("first", "old")
         if move in ("rename", "replace"):
@@ -100,7 +79,7 @@ def test_synced_write_survives_after_the_file_is_renamed_or_its_first_link_remov
     assert after_power_loss(act, read_files) == {"second": "oldnew"}
 
 
-def test_sync_covers_every_hard_link_of_a_file_and_no_other_file(after_power_loss):
+def test_sync_covers_every_hard_link_of_a_file_and_no_other_file():
     def act(_):
         write("other", "unsynced", sync=False)
         write("first", "old")
@@ -112,7 +91,7 @@ def test_sync_covers_every_hard_link_of_a_file_and_no_other_file(after_power_los
 
 @pytest.mark.posix
 @pytest.mark.parametrize("sync", [False, True])
-def test_file_keeps_its_permissions_after_a_power_loss(after_power_loss, sync):
+def test_file_keeps_its_permissions_after_a_power_loss(sync):
     def act(_):
         os.close(os.open("secret", os.O_WRONLY | os.O_CREAT, 0o600))
         write("secret", "old")
@@ -123,7 +102,7 @@ def test_file_keeps_its_permissions_after_a_power_loss(after_power_loss, sync):
 
 @pytest.mark.skipif(not hasattr(os, "RWF_SYNC"), reason="needs the flags of pwritev")
 @pytest.mark.parametrize(("flag", "left"), [("", "old"), ("RWF_DSYNC", "new"), ("RWF_SYNC", "new")])
-def test_write_with_a_flag_that_syncs_is_durable(after_power_loss, flag, left):
+def test_write_with_a_flag_that_syncs_is_durable(flag, left):
     def act(_):
         write("state", "old")
         with open("state", "r+b") as file:
@@ -153,7 +132,7 @@ def read_rows():
         pytest.param(lambda: os.sync(), [1], id="all files", marks=needs_sync_of_all),  # noqa: PLW0108 - a run replaces it
     ],
 )
-def test_unsynced_sqlite_commit_survives_only_if_a_later_sync_includes_the_database_file(after_power_loss, sync, left):
+def test_unsynced_sqlite_commit_survives_only_if_a_later_sync_includes_the_database_file(sync, left):
     def act(stack):
         connect(stack, "OFF", "DELETE").execute("INSERT INTO log VALUES (1)")
         sync()
@@ -170,9 +149,7 @@ def test_unsynced_sqlite_commit_survives_only_if_a_later_sync_includes_the_datab
         ("OFF", "PRAGMA wal_checkpoint", []),
     ],
 )
-def test_sqlite_checkpoint_makes_earlier_commits_durable_unless_synchronous_is_off(
-    after_power_loss, level, later, left
-):
+def test_sqlite_checkpoint_makes_earlier_commits_durable_unless_synchronous_is_off(level, later, left):
     def act(stack):
         connect(stack, level).executescript(f"INSERT INTO log VALUES (1); {later}")
 
@@ -180,7 +157,7 @@ def test_sqlite_checkpoint_makes_earlier_commits_durable_unless_synchronous_is_o
 
 
 @pytest.mark.parametrize(("own", "other", "left"), [("FULL", "OFF", [1]), ("OFF", "FULL", [])])
-def test_commit_durability_follows_the_synchronous_pragma_of_its_own_connection(after_power_loss, own, other, left):
+def test_commit_durability_follows_the_synchronous_pragma_of_its_own_connection(own, other, left):
     def act(stack):
         database = connect(stack, own)
         connect(stack, other)
