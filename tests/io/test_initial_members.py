@@ -138,14 +138,14 @@ def test_example_application_logs_no_initial_members_mismatch_after_a_join_and_a
     async def main():
         async with running_node(1, founders, tmp_path / "1", first_start=True) as one:
             async with running_node(2, founders, tmp_path / "2", first_start=True):
-                await until(lambda: one.applied > 2, seconds=20)
+                await until(lambda: one.raft.basic_status().applied > 2, seconds=20)
             async with (
                 running_node(2, founders, tmp_path / "2"),
                 running_node(3, cluster, tmp_path / "3", join=True, first_start=True) as three,
             ):
                 await until(lambda: one.raft.basic_status().soft_state.leader, seconds=20)
                 await one.add_member(3, cluster[3])
-                await until(lambda: len(three.members.addresses) == 3, seconds=20)
+                await until(lambda: len(three.requests.members) == 3, seconds=20)
 
     asyncio.run(main())
     assert REPORT not in caplog.text

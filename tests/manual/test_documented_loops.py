@@ -15,7 +15,7 @@ from types import CodeType
 from typing import Any
 
 import pytest
-from code_blocks import blocks_in, code_of
+from code_blocks import blocks_in, blocks_of, code_of, patched
 from waiting import blocking_until
 
 import pyraft
@@ -198,8 +198,13 @@ def test_readme_and_index_show_a_verbatim_excerpt_of_the_durable_loop(page):
 
 
 @pytest.mark.long
-def test_durable_loop_keeps_its_entries_when_all_nodes_are_killed(tmp_path):
+@pytest.mark.parametrize("uses_aio", [False, True], ids=["RawNode", "aio"])
+def test_durable_loop_keeps_its_entries_when_all_nodes_are_killed(tmp_path, uses_aio):
     program = code_of(SHORT_LOOPS, "durable.py")
+    if uses_aio:
+        for block in blocks_of("docs/event-loops.md", "diff"):
+            program = patched(program, block.code)
+        assert "RawNode" not in program
     for id, port in enumerate(free_ports(3), 1):
         program = program.replace(f':710{id}"', f':{port}"')
 

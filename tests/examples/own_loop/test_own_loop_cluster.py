@@ -144,3 +144,13 @@ def test_client_history_is_linearizable_and_node_recordings_replay_after_node_ki
     rafttest("replay", recordings)
     rafttest("view", min(recordings.glob(f"node-{leader}-*.rec")), "-o", tmp_path / "page.html")
     assert f"node-{leader}-00000001" in (tmp_path / "page.html").read_text()
+
+
+def test_write_of_a_client_that_has_hung_up_is_never_proposed(tmp_path):
+    with Processes(tmp_path, 2) as nodes:
+        nodes.start(1)  # It has no quorum, so the write waits for a leader.
+        with pytest.raises(TimeoutError):
+            nodes.request_once(1, "PUT", "/abandoned", b"value", timeout=0.2)
+        nodes.start(2)
+        assert nodes.request(1, "PUT", "/later", b"value")[0] == 204
+        assert nodes.request(1, "GET", "/abandoned")[0] == 404

@@ -1,4 +1,4 @@
-"""Correct programs to simulate: the tutorial, its variants, and one that uses nothing of `pyraft.io`."""
+"""Correct programs to simulate: the tutorial's dictionary by hand, its variants, and one without `pyraft.io`."""
 
 import asyncio
 import json
@@ -7,8 +7,9 @@ import struct
 from contextlib import asynccontextmanager, closing, suppress
 from functools import cache, reduce
 from importlib.util import module_from_spec, spec_from_file_location
+from pathlib import Path
 
-from code_blocks import ROOT, blocks_of, patched
+from code_blocks import patched
 
 import raftpb
 from pyraft import (
@@ -30,9 +31,9 @@ from rafttest.loop_sim import Program
 
 @cache
 def tutorial(uses_aio=False):
-    """Return docs/guide/node.py as a module, as it is or with the manual's changes for `pyraft.aio`."""
-    path = ROOT / "docs/guide/node.py"
-    diffs = [block.code for block in blocks_of("docs/event-loops.md", "diff")] if uses_aio else []
+    """Return hand_written_node.py as a module, as it is or with the changes for `pyraft.aio`."""
+    path = Path(__file__).with_name("hand_written_node.py")
+    diffs = [path.with_name("hand_written_node_for_aio.txt").read_text()] if uses_aio else []
     module = module_from_spec(spec_from_file_location("node", path))
     exec(compile(reduce(patched, diffs, path.read_text()), path, "exec"), vars(module))
     return module
