@@ -1,6 +1,7 @@
 """The writes and reads of `Requests`: their results, their cancellation, and when they end."""
 
 import asyncio
+import functools
 import gc
 import json
 
@@ -48,6 +49,24 @@ async def test_command_that_does_not_decode_is_not_proposed(nodes, case):
     first, error, last = await outcomes(begin(nodes[1], "a", "bad", "b"))
     assert (first, type(error), last) == (0, ValueError, 1)
     assert nodes[1].entries == [["a", "b"]]
+
+
+@in_virtual_time
+async def test_most_deeply_nested_command_that_is_accepted_also_decodes_in_a_deep_stack(nodes):
+    def nested(depth):
+        return functools.reduce(lambda inner, _: [inner], range(depth), 0)
+
+    def decode_below(frames, text):
+        return decode_below(frames - 1, text) if frames else json.loads(text)
+
+    await nodes.found(1)
+    accepted, refused = 1, 2**18
+    while refused - accepted > 1:
+        depth = (accepted + refused) // 2
+        [outcome] = await outcomes(begin(nodes[1], nested(depth)))
+        accepted, refused = (accepted, depth) if isinstance(outcome, ValueError) else (depth, refused)
+    assert accepted > 100
+    assert decode_below(100, "[" * accepted + "]" * accepted)
 
 
 @in_virtual_time

@@ -9,7 +9,3 @@ changes     how members are added and removed
 leading     what only a leader does: promoting learners, and the hand-over
 stored      the bytes in the log
 """
-
-from pyraft.io.requests.requests import Requests
-
-__all__ = ["Requests"]

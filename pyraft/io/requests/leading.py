@@ -11,7 +11,7 @@ from pyraft import ProgressState, ProposalDroppedError
 from pyraft.io.requests.changes import Changes
 from pyraft.io.requests.pending import POLL_SECONDS, RETRY_SECONDS, Pending
 from pyraft.io.requests.stored import change_context
-from pyraft.util.promotion import CatchUp, best_voter
+from pyraft.promotion import CatchUp, best_voter
 from raftpb import ConfChange, ConfChangeType
 
 _CATCH_UP_SECONDS: Final = 1.0

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from pyraft.host.errors import ChangeRefusedError
+from pyraft.host import ChangeRefusedError
 
 
 @dataclass(frozen=True)

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 
-from pyraft.core.status import Status
-from pyraft.core.tracker.progress import Progress, ProgressState
+from pyraft import Progress, ProgressState, Status
+
+__all__ = ["CatchUp", "best_voter"]
 
 
 class CatchUp:
