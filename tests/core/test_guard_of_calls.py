@@ -274,7 +274,7 @@ def test_a_repeated_or_made_up_response_for_a_snapshot_leaves_the_applied_member
 
 
 @pytest.mark.parametrize("make", [leader, host])
-@pytest.mark.parametrize("data", [b"", bytearray(), memoryview(b"")], ids=repr)
+@pytest.mark.parametrize("data", [b"", bytearray(), memoryview(b"")], ids=["bytes", "bytearray", "memoryview"])
 def test_an_empty_proposal_is_refused(make, data):
     node = make()
     refused(node, ValueError, "empty.*add a byte", node.raw.propose, data)
