@@ -6,7 +6,7 @@ from random import Random
 from programs_core import ADD_LEARNER, lead
 
 from pyraft import Config, MemoryStorage, Peer, RawNode, Ready, SnapshotStatus, aio
-from pyraft.io import SqliteStorage, Transport
+from pyraft.io import Requests, SqliteStorage, Transport
 from raftpb import ConfChange, ConfState, EntryType, Message, MessageType, decode_change
 
 
@@ -123,4 +123,36 @@ async def save_and_send(trial):
         return storage.last_index()
 
 
-PROGRAMS = (call_a_node, write_asynchronously, keep_a_log, carry_messages, save_and_send)
+async def await_requests(trial):
+    peers = {1: "127.0.0.1:7001"}
+    with SqliteStorage(":memory:") as storage:
+        node = RawNode(config_of(1, storage))
+        node.bootstrap(trial.call(Requests.initial_members, peers))
+        async with Transport(node, group="g", listen=peers[1]) as transport:
+            trial.call(transport.call_on_stop, list)
+            requests = trial.call(Requests, transport, timeout=5.0, peers=peers)
+
+            async def run():
+                async for ready in transport.readies(0.1):
+                    await transport.save_and_send(ready, in_thread=False)
+                    for entry in ready.committed_entries:
+                        trial.call(requests.apply, entry, list)
+                    node.advance()
+                    trial.call(requests.advanced, ready)
+
+            async def ask():
+                result = await trial.call(requests.write, "data", repeatable=False)
+                await trial.call(requests.add_member, 2, "127.0.0.1:7002")
+                await trial.call(requests.remove_member, 2)
+                trial.call(requests.restore_members, requests.export_members())
+                return result, requests.members
+
+            tasks = [asyncio.create_task(run()), asyncio.create_task(ask())]
+            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+            return min(done, key=tasks.index).result()
+
+
+PROGRAMS = (call_a_node, write_asynchronously, keep_a_log, carry_messages, save_and_send, await_requests)
