@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 API: dict[str, str] = {
+    "examples.own_loop.pending.UnavailableError": "removed",
     "pyraft.host.Host.announce": "public object was removed",
     "pyraft.host.Host.announced": "public object was removed",
     "pyraft.host.Host.forget_peer": "public object was removed",
@@ -134,6 +135,14 @@ UPGRADE_STEPS: list[UpgradeStep] = [
             Edit(_EVENT_LOOPS, "python server.py 2 8202", "python server.py 2 8202 --first-start"),
             Edit(_EVENT_LOOPS, "python with_trio.py 3", "python with_trio.py 3 --first-start"),
         ),
+    ),
+    UpgradeStep(
+        _EVENT_LOOPS,
+        "from own_loop.pending import UnavailableError",
+        "from pyraft.io import NotServedError",
+        "No module named 'own_loop.pending'",
+        """bash -c 'cp -r "$CHECKOUT/examples/own_loop" own_loop && exec python with_trio.py 3'""",
+        more=(Edit(_EVENT_LOOPS, "suppress(UnavailableError)", "suppress(NotServedError)"),),
     ),
     UpgradeStep(
         _EVENT_LOOPS,
