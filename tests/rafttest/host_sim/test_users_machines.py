@@ -139,7 +139,7 @@ def test_sim_host_prints_skipped_checks_for_new_and_stored_results(tmp_path, cap
     line += ["--results", str(tmp_path / "seeds.jsonl")]
     for _ in range(2):
         assert main(line) == 0
-        assert "unchecked in 2 of 2 seeds: Account has no digest()" in capsys.readouterr().out
+        assert "unchecked in 2 of 2 seeds, first in seed 1: Account has no digest()" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize("command", ["sim", "sim-host"])

@@ -64,6 +64,24 @@ def test_control_characters_of_new_and_stored_failures_are_escaped(more, tmp_pat
         assert said.replace("\n", "").isprintable()
 
 
+def test_summary_names_the_lowest_seed_that_skipped_each_check(capsys):
+    gaps = {1: [], 4: ["order", "syncs"], 2: ["order"], 3: ["order"]}
+
+    def simulate(one, keeps_all):
+        return SimpleNamespace(events=1, trace_hash="", counts={}, violation=None, unchecked=gaps[one.seed])
+
+    simulator = Simulator(
+        command="sim", simulate=simulate, shrink=None, explain=None, coverage_points={}, shown=(), corpus=[], enough=0
+    )
+    parser = ArgumentParser()
+    add_arguments(parser, "")
+    assert Campaign(simulator, parser.parse_args(["--runs", "4", "--jobs", "1"])).run(map(Seed, gaps)) == 0
+    assert capsys.readouterr().out.splitlines()[:2] == [
+        "unchecked in 3 of 4 seeds, first in seed 2: order",
+        "unchecked in 1 of 4 seeds, first in seed 4: syncs",
+    ]
+
+
 FAILS = """
 from rafttest.host_sim.application import Ledger
 from rafttest.loop_sim import Program
