@@ -2,7 +2,7 @@ import argparse
 import asyncio
 import json
 import logging
-from contextlib import closing
+from contextlib import asynccontextmanager, closing
 from functools import partial
 
 from pyraft import Config, RawNode
@@ -14,18 +14,15 @@ from pyraft.io import (
     Transport,
 )
 
-INITIAL_MEMBERS = [1, 2, 3]
-
 
 def address_of(node_id):
     return f"127.0.0.1:{7100 + node_id}"
 
 
-def create_node(node_id, storage):
+def create_node(node_id, initial_members, storage):
     node = RawNode(Config(id=node_id, storage=storage))
-    if node_id in INITIAL_MEMBERS and storage.last_index() == 0:
-        addresses = {member: address_of(member) for member in INITIAL_MEMBERS}
-        node.bootstrap(Requests.initial_members(addresses))
+    if node_id in initial_members and storage.last_index() == 0:
+        node.bootstrap(Requests.initial_members(initial_members))
     return node
 
 
@@ -96,17 +93,25 @@ async def serve_client(replica, reader, writer):
         writer.write(f"{answer}\n".encode())
 
 
-async def main(node_id, first_start):
-    path = f"node-{node_id}.db"
+@asynccontextmanager
+async def running(node_id, address, initial_members, path, first_start):
     with SqliteStorage(path, create=first_start) as storage:
-        node = create_node(node_id, storage)
-        address = address_of(node_id)
-        async with Transport(node, group="demo", listen=address) as transport:
+        node = create_node(node_id, initial_members, storage)
+        transport = Transport(node, group="demo", listen=address)
+        async with asyncio.TaskGroup() as tasks, transport:
             replica = Replica(node, storage, transport)
-            handler = partial(serve_client, replica)
-            server = await asyncio.start_server(handler, "127.0.0.1", 8100 + node_id)
-            with closing(server):
-                await replica.run()
+            tasks.create_task(replica.run())
+            yield replica
+
+
+async def main(node_id, first_start):
+    members = {member: address_of(member) for member in (1, 2, 3)}
+    address, path = address_of(node_id), f"node-{node_id}.db"
+    async with running(node_id, address, members, path, first_start) as replica:
+        handler = partial(serve_client, replica)
+        server = await asyncio.start_server(handler, "127.0.0.1", 8100 + node_id)
+        with closing(server):
+            await asyncio.Future()  # Serve forever.
 
 
 if __name__ == "__main__":

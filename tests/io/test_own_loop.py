@@ -1,6 +1,5 @@
 """The program and the commands of docs/guide/own-loop.md, run as the page shows them."""
 
-import asyncio
 import os
 import re
 import signal
@@ -9,7 +8,7 @@ import subprocess
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import asynccontextmanager, suppress
+from contextlib import suppress
 from pathlib import Path
 from threading import Event
 
@@ -17,10 +16,7 @@ import pytest
 from code_blocks import ROOT, blocks_of
 from waiting import blocking_until
 
-from pyraft.io import ChangeRefusedError, NotServedError, SqliteStorage, Transport
 from pyraft.processes import free_ports
-from rafttest.linearizability import Get, KeyValue, Put
-from rafttest.loop_sim import Program, run
 
 PAGE = "docs/guide/own-loop.md"
 MISTYPED = [b"", b"set", b"set a", b"get", b"add", b"add x", b"add 0", b"remove -1", b"add " + b"9" * 5000, b"\xff a"]
@@ -147,52 +143,3 @@ def test_acknowledged_writes_survive_killing_all_nodes_under_load(tmp_path):
         finally:
             stop.set()
             kill()
-
-
-class Simulated(Program):
-    """The finished program, without its port for clients."""
-
-    errors = (NotServedError, ChangeRefusedError)
-    cancels_calls = True
-    promotes_learners = True
-    model = KeyValue()
-
-    def __init__(self):
-        self.names = {"__name__": "node"}
-        exec(finished_program(), self.names)
-
-    @asynccontextmanager
-    async def start(self, place):
-        with SqliteStorage(place.directory / "node.db", create=place.is_first_start) as storage:
-            node = self.names["create_node"](place.id, storage)
-            transport = Transport(node, group="demo", listen=self.names["address_of"](place.id))
-            async with asyncio.TaskGroup() as tasks, transport:
-                replica = self.names["Replica"](node, storage, transport)
-                tasks.create_task(replica.run())
-                yield replica
-
-    def make_call(self, random, number):
-        key = random.choice("ab")
-        return random.choice([Get(key), Put(key, str(number))])
-
-    async def call(self, node, call):
-        words = ["get", call.key] if isinstance(call, Get) else ["set", call.key, call.value]
-        return (await self.names["execute"](node, words)).removeprefix("ok").strip() or None
-
-    def has_no_effect(self, error):
-        return isinstance(error, NotServedError) and not error.may_still_happen
-
-    def state(self, node):
-        return node.state, node.requests.export_members()
-
-    async def add_member(self, node, id, address):
-        await self.names["execute"](node, ["add", str(id)])
-
-    async def remove_member(self, node, id):
-        await self.names["execute"](node, ["remove", str(id)])
-
-
-@pytest.mark.long
-def test_finished_program_survives_simulated_faults():
-    result = run(1, program=Simulated(), pages=None)
-    assert (bool(result), result.unchecked) == (True, []), str(result)

@@ -3,6 +3,7 @@
 A fenced block with `title="NAME"` is saved as that file, and one with `title="NAME (continued)"` is appended to it.
 A `diff` block with `title="NAME (changes)"` edits that file; a line ` ...` separates its hunks.
 A line `<!-- uses: PAGE TITLE -->` first saves the block of that title from another page, whose path begins at docs/.
+If PAGE is a Python file, all of it is saved.
 In a `console` block each line after `$ ` is run, and must print the lines below it; `...` stands for any text.
 It must succeed, unless a line `<!-- fails: COMMAND -->` above the block names it.
 The ports in `PORTS` are replaced by free ones.
@@ -59,7 +60,8 @@ def check_command(command, expected, directory, must_fail=False):
 def test_each_console_command_in_the_manual_prints_its_documented_output(page, tmp_path):
     text = with_free_ports(page)
     for other_page, title in re.findall(r"^<!-- uses: (\S+) (\S+) -->$", text, flags=re.MULTILINE):
-        (tmp_path / title).write_text(code_of(DOCS / other_page, title))
+        source = DOCS / other_page
+        (tmp_path / title).write_text(source.read_text() if source.suffix == ".py" else code_of(source, title))
 
     commands = 0
     for block in blocks_in(text):
