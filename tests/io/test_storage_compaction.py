@@ -7,7 +7,17 @@ from test_storage_policy import MIB, Leader
 
 from pyraft import Config, RawNode, Ready, SnapshotStatus, SnapshotUnavailableError
 from pyraft.io import SqliteStorage, followers
-from raftpb import ConfChange, ConfChangeType, ConfState, Entry, HardState, Message, MessageType
+from raftpb import (
+    ConfChange,
+    ConfChangeType,
+    ConfState,
+    Entry,
+    EntryType,
+    HardState,
+    Message,
+    MessageType,
+    decode_change,
+)
 
 MEMBERS = ConfState([1])
 
@@ -170,3 +180,32 @@ def test_new_snapshot_stays_on_the_disk_if_the_waiting_follower_can_now_catch_up
         file.write_bytes(reading.OLD)
         with pytest.raises(SnapshotUnavailableError):
             log.snapshot()
+
+
+def test_joiner_that_refuses_a_log_without_the_initial_members_gets_the_leaders_next_snapshot():
+    with SqliteStorage(":memory:") as first, SqliteStorage(":memory:") as second:
+        leader = RawNode(Config(id=1, storage=first, conf_state=MEMBERS))
+        nodes = {1: leader, 2: RawNode(Config(id=2, storage=second))}
+
+        def run(ticks):
+            for _ in range(ticks):
+                leader.tick()
+                for node in nodes.values():
+                    while node.has_ready():
+                        node.storage.save(ready := node.ready())
+                        for message in ready.messages:
+                            nodes[message.to].step(message)
+                        for entry in ready.committed_entries:
+                            if entry.type is not EntryType.EntryNormal:
+                                node.apply_conf_change(decode_change(entry))
+                        node.advance()
+
+        leader.campaign()
+        run(1)
+        leader.propose_conf_change(ConfChange(ConfChangeType.ConfChangeAddNode, 2))
+        run(5)
+        assert second.last_index() == 0
+        first.make_snapshot(leader, b"state")
+        run(5)
+        assert second.snapshot().data == b"state"
+        assert nodes[2].status().config.conf_state().voters == (1, 2)
