@@ -8,16 +8,18 @@ import random
 import shutil
 import urllib.request
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 from urllib.error import HTTPError
 
 import pytest
 from store_cluster import StoreCluster
 
 from examples.raftexample.api import exports
-from examples.raftexample.client import Client, UnavailableError
+from examples.raftexample.client import Client, RefusedError, UnavailableError
 from examples.raftexample.ctl import backup_file, main
 from examples.raftexample.lost_revisions import note_origin, was_recovered
 from examples.raftexample.revisions import revision_beyond
+from examples.raftexample.store import formats
 from pyraft.host.recovery import recover
 from pyraft.user_input import InputError
 
@@ -151,12 +153,23 @@ def test_restored_store_rejects_revisions_of_the_old_store(tmp_path, ctl, is_fir
 
 
 @pytest.mark.long
-def test_restore_with_a_member_down_fails_and_suggests_the_reuse_revisions_flag(tmp_path, file, ctl):
+def test_restore_into_a_new_store_skips_revisions_although_a_member_is_down(tmp_path, file, ctl, monkeypatch):
+    monkeypatch.setattr(formats, "COMMON", 3)  # as before the leader's proposal of the format is applied
+    with StoreCluster(tmp_path, 3) as cluster:
+        cluster.stop(3)
+        assert ctl(cluster, "restore", file) == (0, "4 keys\n")
+        assert cluster.nodes[1].store.revision > 10**9
+
+
+@pytest.mark.long
+def test_restore_at_an_old_format_with_a_member_down_suggests_reuse_revisions(tmp_path, file, ctl, monkeypatch):
+    """A cluster of release 0.18 can still be at format 4, and then refuses to skip revisions."""
+    monkeypatch.setattr(formats, "COMMON", 4)
+    monkeypatch.setattr(Client, "advance_revision", AsyncMock(side_effect=RefusedError("this needs format 5")))
     with StoreCluster(tmp_path, 3) as cluster:
         cluster.stop(3)
         code, said = ctl(cluster, "restore", file)
         assert (code, "members 3 do not answer" in said, "--reuse-revisions" in said) == (3, True, True)
-        assert ask(cluster, "POST", "/-/revision?to=99") in (409, 503)
         assert cluster.nodes[1].store.is_new
         assert ctl(cluster, "restore", file, "--reuse-revisions") == (0, "4 keys\n")
 
