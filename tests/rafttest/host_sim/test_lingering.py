@@ -100,13 +100,13 @@ def overtaken_snapshot_reads_the_log():
     ("seed", "text", "mistake"),
     [
         (110, "H15: .*SnapshotDamagedError", copy_is_not_held),
-        (341, "H14: .*replaced while it is being synced", sync_takes_no_lock),
+        (1310, "H14: .*replaced while it is being synced", sync_takes_no_lock),
         (56, "H8: .*CompactedError", overtaken_snapshot_reads_the_log),
     ],
     ids=["backup", "sync", "compaction"],
 )
 def test_lingering_threads_find_races_between_snapshots(seed, text, mistake):
-    """The seed is from the corpus. Others follow it, since any change of the host changes what a seed meets."""
+    """The seed is known to find the race. Others follow it, since any change of the host changes what a seed meets."""
     with mistake():
         violations = (run(one).violation for one in (seed, *LINGERING))
         assert any(one is not None and re.match(text, f"{one.invariant}: {one.detail}") for one in violations)

@@ -150,7 +150,7 @@ def judge(text):
 @pytest.mark.long
 def test_classes_accepted_by_release_0_3_keep_their_snapshot_bytes_at_protocol_version_1():
     serve = JUDGE + "for line in sys.stdin: print(json.dumps(judge(json.loads(line))), flush=True)"
-    exec(JUDGE.replace("logging.disable()", ""), today := {})
+    exec(JUDGE.replace("logging.disable()", "").replace(".machine import", ".statemachine.machine import"), today := {})
     with start(V0_3, ["-c", serve], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as release:
 
         @DRAWN
