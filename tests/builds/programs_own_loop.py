@@ -142,6 +142,7 @@ async def await_requests(trial):
 
             async def ask():
                 result = await trial.call(requests.write, "data", repeatable=False)
+                await trial.call(requests.submit, "more", repeatable=False)
                 await trial.call(requests.add_member, 2, "127.0.0.1:7002")
                 await trial.call(requests.remove_member, 2)
                 trial.call(requests.restore_members, requests.export_members())

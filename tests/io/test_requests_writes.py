@@ -130,6 +130,17 @@ async def test_write_that_is_cancelled_in_its_own_turn_is_not_proposed(nodes):
     assert nodes[1].entries == [["a", "b"]]
 
 
+@in_virtual_time
+async def test_submitted_writes_begin_without_being_awaited_and_a_cancelled_one_is_not_proposed(nodes):
+    await nodes.found(3)
+    first, cancelled, last = map(nodes[2].requests.submit, ("a", "cancelled", "b"))
+    cancelled.cancel()
+    await until(last.done)
+    assert (first.result(), last.result(), nodes[2].entries) == (0, 1, [["a", "b"]])
+    with pytest.raises(ValueError, match="cannot be encoded"):
+        nodes[2].requests.submit(object())
+
+
 @pytest.mark.parametrize("case", [[], ["kept"]], ids=["alone", "beside another"])
 @in_virtual_time
 async def test_write_that_is_cancelled_while_there_is_no_leader_is_never_proposed(nodes, case):
