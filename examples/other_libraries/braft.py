@@ -39,7 +39,7 @@ class Counter:
 
 async def main() -> None:
     [port] = free_ports(1)
-    options = HostOptions(cluster="shop", node=1, founders={1: f"127.0.0.1:{port}"})
+    options = HostOptions(cluster="shop", node=1, data_dir=None, founders={1: f"127.0.0.1:{port}"})
     async with await Host.open(options) as host:
         counter = Counter()
         group = await host.open_group("counter", counter)

@@ -37,6 +37,7 @@ async def main() -> None:
     options = HostOptions(
         cluster="shop",
         node=1,
+        data_dir=None,
         founders={1: f"127.0.0.1:{node_port}"},
         client_address=servers[0],
     )

@@ -46,7 +46,7 @@ class Store:
 
 async def main() -> None:
     [port] = free_ports(1)
-    options = HostOptions(cluster="shop", node=1, founders={1: f"127.0.0.1:{port}"})
+    options = HostOptions(cluster="shop", node=1, data_dir=None, founders={1: f"127.0.0.1:{port}"})
     async with await Host.open(options) as host:
         store = Store()
         group = await host.open_group("store", store)

@@ -12,7 +12,7 @@ from pyraft.processes import free_ports
 
 def main() -> None:
     [port] = free_ports(1)
-    options = HostOptions(cluster="shop", node=1, founders={1: f"127.0.0.1:{port}"})
+    options = HostOptions(cluster="shop", node=1, data_dir=None, founders={1: f"127.0.0.1:{port}"})
     counter = Counter()
 
     def get_value() -> int:

@@ -46,7 +46,9 @@ def test_serve_admin_refuses_an_unprotected_public_port_weak_tokens_and_bad_addr
 @pytest.mark.slow
 def test_the_admin_port_works_on_a_blocking_host():
     (port,) = free_ports(1)
-    with BlockingHost(HostOptions(cluster="test", node=1, founders={1: f"127.0.0.1:{port}"})) as blocking:
+    with BlockingHost(
+        HostOptions(cluster="test", node=1, data_dir=None, founders={1: f"127.0.0.1:{port}"})
+    ) as blocking:
         server = blocking.call(serve_admin(blocking.host, "localhost:0", token=TOKEN)).result()
         blocking.open_group("main", Notebook()).propose(b"one").result()
         assert asyncio.run(pyraft("snapshot", "--admin", server.address)).code == 1

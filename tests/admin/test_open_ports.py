@@ -129,7 +129,9 @@ def test_a_membership_change_without_a_quorum_suggests_pyraft_recover(tmp_path, 
 def test_status_lists_a_public_admin_port_without_tls_as_unprotected_even_when_queried_on_loopback():
     async def scenario():
         port = free_ports(1)[0]
-        alone = HostOptions(cluster="c", node=1, founders={1: f"node.example:{port}"}, listen=f"{LOCAL}:{port}")
+        alone = HostOptions(
+            cluster="c", node=1, data_dir=None, founders={1: f"node.example:{port}"}, listen=f"{LOCAL}:{port}"
+        )
         async with await Host.open(alone) as host:
             group = await host.open_group("g", Nothing())
             async with await serve_admin(host, f"{ALL}:0", token="t" * 32) as admin:

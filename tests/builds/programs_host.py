@@ -75,7 +75,7 @@ class Pair:
 
 
 def options_of(node, **more):
-    return HostOptions(cluster="c", node=node, founders=FOUNDERS, **more)
+    return HostOptions(cluster="c", node=node, founders=FOUNDERS, **{"data_dir": None, **more})
 
 
 async def start_pair(host=None, options=None, open_group=None):
@@ -136,7 +136,7 @@ async def drain_a_host(trial):
 
 
 async def end_groups(trial):
-    async with await Host.open(HostOptions(cluster="c", node=1, founders={1: FOUNDERS[1]})) as host:
+    async with await Host.open(HostOptions(cluster="c", node=1, data_dir=None, founders={1: FOUNDERS[1]})) as host:
         groups = [await host.open_group(name, Lines()) for name in ("a", "b", "c", "d")]
         await trial.call(groups[0].close)
         await trial.call(host.close_group, "b")

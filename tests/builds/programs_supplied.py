@@ -122,11 +122,11 @@ async def join_and_restart(make_machine, make_log=lambda log: log, make_streams=
     group_options = GroupOptions(catch_up_entries=0)
 
     def open_first():
-        options = HostOptions(cluster="c", node=1, founders=founders)
+        options = HostOptions(cluster="c", node=1, data_dir=None, founders=founders)
         return Host.open(options, store=make_log(first_log), snapshots=SnapshotStore(files), streams=make_streams())
 
     second_log = MemoryLog(cluster="c", cluster_id="", node=2, random=Random(2).getrandbits)
-    second_options = HostOptions(cluster="c", node=2, join=[FOUNDERS[1]], listen=FOUNDERS[2])
+    second_options = HostOptions(cluster="c", node=2, data_dir=None, join=[FOUNDERS[1]], listen=FOUNDERS[2])
     async with await open_first() as host:
         group = await host.open_group("g", make_machine(1), options=group_options, listener=listener)
         await group.campaign()
@@ -168,7 +168,7 @@ async def supply_a_sqlite_machine(trial):
 
     machine = Echo(trial.supply("SqliteStateMachine(directory)", "state"))
     try:
-        async with await Host.open(HostOptions(cluster="c", node=1, founders={1: FOUNDERS[1]})) as host:
+        async with await Host.open(HostOptions(cluster="c", node=1, data_dir=None, founders={1: FOUNDERS[1]})) as host:
             group = await host.open_group("g", machine)
             await group.campaign()
             return await group.propose(b"one")

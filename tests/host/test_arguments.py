@@ -141,10 +141,10 @@ def test_group_call_names_a_wrongly_typed_argument_and_has_no_effect(call, given
         ("seconds", lambda host: host.drain(seconds="3")),
         ("an address", lambda host: serve_clients(host.groups["main"], 8000, system=host.system)),
         ("seconds", lambda host: Client(["10.0.0.1:8000"], seconds="3")),
-        ("an address", lambda host: HostOptions(cluster="c", node=1, founders={1: 7000})),
-        ("founders", lambda host: HostOptions(cluster="c", node=1, founders=["10.0.0.1:7000"])),
-        ("tls", lambda host: HostOptions(cluster="c", node=1, listen="10.0.0.1:7000", tls="a.pem")),
-        ("limits", lambda host: HostOptions(cluster="c", node=1, listen="10.0.0.1:7000", limits={})),
+        ("an address", lambda host: HostOptions(cluster="c", node=1, data_dir=None, founders={1: 7000})),
+        ("founders", lambda host: HostOptions(cluster="c", node=1, data_dir=None, founders=["10.0.0.1:7000"])),
+        ("tls", lambda host: HostOptions(cluster="c", node=1, data_dir=None, listen="10.0.0.1:7000", tls="a.pem")),
+        ("limits", lambda host: HostOptions(cluster="c", node=1, data_dir=None, listen="10.0.0.1:7000", limits={})),
     ],
 )
 def test_host_call_with_a_wrongly_typed_argument_raises_a_type_error_that_names_it(named, call):
@@ -187,7 +187,7 @@ def test_host_ignores_the_return_values_of_a_log_stores_commit_and_maintain():
             return "nothing to do"
 
     async def test():
-        options = HostOptions(cluster="c", node=1, founders={1: _free_address()}, tick_seconds=0.02)
+        options = HostOptions(cluster="c", node=1, data_dir=None, founders={1: _free_address()}, tick_seconds=0.02)
         log = Talkative(cluster="c", cluster_id=cluster_id("c", options.founders), node=1)
         async with await Host.open(options, store=log) as host:
             assert await (await host.open_group("g", Total())).propose(b"abc") == b"3"

@@ -31,7 +31,9 @@ from pyraft.host import (
     serve_clients,
 )
 
-ALONE = HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:1"}, listen="127.0.0.1:0", tick_seconds=TICK)
+ALONE = HostOptions(
+    cluster="c", node=1, data_dir=None, founders={1: "127.0.0.1:1"}, listen="127.0.0.1:0", tick_seconds=TICK
+)
 TURNS = range(16)
 
 
@@ -145,7 +147,9 @@ def test_closing_a_server_at_any_step_of_accepting_leaks_no_task_or_socket(run, 
 def test_closing_a_host_at_any_step_of_connecting_to_a_peer_leaks_no_task_or_socket(run, tls):
     async def scenario():
         founders = dict(enumerate(free_addresses(2), 1))
-        first, second = (HostOptions(cluster="c", node=id, founders=founders, tls=tls(f"node-{id}")) for id in (1, 2))
+        first, second = (
+            HostOptions(cluster="c", node=id, data_dir=None, founders=founders, tls=tls(f"node-{id}")) for id in (1, 2)
+        )
         async with nothing_left(), await Host.open(first):
             for count in TURNS:
                 async with await Host.open(second) as host:
@@ -177,7 +181,9 @@ def test_peer_and_client_connections_set_tcp_nodelay(run, tls):
         before = inodes()
         founders = dict(enumerate(free_addresses(2), 1))
         first, second = (
-            HostOptions(cluster="c", node=id, founders=founders, tls=tls(f"node-{id}"), tick_seconds=TICK)
+            HostOptions(
+                cluster="c", node=id, data_dir=None, founders=founders, tls=tls(f"node-{id}"), tick_seconds=TICK
+            )
             for id in (1, 2)
         )
         async with await Host.open(first) as one, await Host.open(second) as two:

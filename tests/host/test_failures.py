@@ -29,7 +29,9 @@ from pyraft.host.log.offline import describe
 from pyraft.processes import free_ports
 from rafttest.host_sim import Ledger
 
-ALONE = HostOptions(cluster="c", node=1, listen="127.0.0.1:0", founders={1: "127.0.0.1:1"}, tick_seconds=TICK)
+ALONE = HostOptions(
+    cluster="c", node=1, data_dir=None, listen="127.0.0.1:0", founders={1: "127.0.0.1:1"}, tick_seconds=TICK
+)
 
 
 @pytest.mark.slow
@@ -127,13 +129,14 @@ def test_host_fails_when_a_log_write_fails(kind: type[Record]) -> None:
     async def scenario() -> None:
         places = {id: f"127.0.0.1:{port}" for id, port in enumerate(free_ports(2), 1)}
         first = {1: places[1]}
-        async with await Host.open(HostOptions(cluster="c", node=1, founders=first)) as member:
+        async with await Host.open(HostOptions(cluster="c", node=1, data_dir=None, founders=first)) as member:
             group = await member.open_group("ledger", Ledger().make_machine())
             is_joining = kind is Admission
             store = Failing(kind, "" if is_joining else cluster_id("c", {2: places[2]}))
             options = HostOptions(
                 cluster="c",
                 node=2,
+                data_dir=None,
                 advertise=places[2],
                 founders={} if is_joining else {2: places[2]},
                 join=[places[1]] if is_joining else [],
@@ -166,7 +169,7 @@ def test_host_fails_when_the_callback_of_a_log_write_raises(caplog: pytest.LogCa
 
         asyncio.get_running_loop().set_exception_handler(lambda *_: None)
         founders = {1: f"127.0.0.1:{free_ports(1)[0]}"}
-        async with await Host.open(HostOptions(cluster="c", node=1, founders=founders)) as host:
+        async with await Host.open(HostOptions(cluster="c", node=1, data_dir=None, founders=founders)) as host:
             group = await host.open_group("ledger", Ledger().make_machine())
             await group.read()
             host._log.submit((GroupRecord(7, "another", 0),), fail)
@@ -279,7 +282,7 @@ def test_host_failure_can_still_be_awaited_after_an_earlier_wait_for_it_timed_ou
 )
 def test_host_failure_is_logged_with_a_traceback_only_for_unexpected_errors(error, has_traceback, caplog):
     async def scenario():
-        options = HostOptions(cluster="c", node=1, founders={1: f"127.0.0.1:{free_ports(1)[0]}"})
+        options = HostOptions(cluster="c", node=1, data_dir=None, founders={1: f"127.0.0.1:{free_ports(1)[0]}"})
         async with await Host.open(options) as host:
             host.fail(error)
             assert await host.failure is error
@@ -303,7 +306,9 @@ def test_deleted_state_or_full_disk_is_not_logged_as_a_bug_in_apply(error, caplo
             raise error
 
     async def scenario():
-        options = HostOptions(cluster="c", node=1, founders={1: f"127.0.0.1:{free_ports(1)[0]}"}, tick_seconds=0.01)
+        options = HostOptions(
+            cluster="c", node=1, data_dir=None, founders={1: f"127.0.0.1:{free_ports(1)[0]}"}, tick_seconds=0.01
+        )
         async with await Host.open(options) as host:
             group = await host.open_group("main", Deleted())
             while not host.failure.done():

@@ -29,7 +29,9 @@ from pyraft.host import (
 )
 from pyraft.host.log.interface import GroupRecord, Record
 
-ALONE = HostOptions(cluster="c", node=1, listen="127.0.0.1:0", founders={1: "127.0.0.1:1"}, tick_seconds=TICK)
+ALONE = HostOptions(
+    cluster="c", node=1, data_dir=None, listen="127.0.0.1:0", founders={1: "127.0.0.1:1"}, tick_seconds=TICK
+)
 
 
 class SlowNotebook(Notebook):
@@ -278,7 +280,12 @@ def test_host_keeps_running_if_a_group_is_destroyed_while_the_host_is_storing_th
     async def scenario() -> None:
         async with cluster(tmp_path, "main", size=1, spare=1) as nodes:
             options = HostOptions(
-                cluster="test", node=2, join=[nodes.addresses[1]], advertise=nodes.addresses[2], tick_seconds=TICK
+                cluster="test",
+                node=2,
+                data_dir=None,
+                join=[nodes.addresses[1]],
+                advertise=nodes.addresses[2],
+                tick_seconds=TICK,
             )
             log = SlowLog(cluster="test", cluster_id="", node=2)
             async with await Host.open(options, store=log) as joiner:

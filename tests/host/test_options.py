@@ -34,7 +34,7 @@ THREE = {1: "a:1", 2: "b:1", 3: "c:1"}
 def test_own_address_is_taken_from_the_advertise_option_the_initial_member_list_or_the_listen_option(
     options: dict[str, Any], address: str
 ) -> None:
-    assert HostOptions(cluster="x", node=1, **options).own_address() == address
+    assert HostOptions(cluster="x", node=1, **{"data_dir": None, **options}).own_address() == address
 
 
 # -- what cannot work is refused, with the way out

@@ -87,7 +87,9 @@ def test_unjoined_node_refuses_a_backup_and_a_removed_node_gives_only_a_stale_on
 @pytest.mark.slow
 def test_blocking_group_streams_a_valid_backup_until_its_host_closes(tmp_path):
     founders = {id: f"127.0.0.1:{port}" for id, port in enumerate(free_ports(2), 1)}
-    options = [HostOptions(cluster="c", node=id, founders=founders, tick_seconds=0.02) for id in founders]
+    options = [
+        HostOptions(cluster="c", node=id, data_dir=None, founders=founders, tick_seconds=0.02) for id in founders
+    ]
     patient = GroupOptions(request_seconds=60)
     with BlockingHost(options[0]) as one:
         group = one.open_group("g", Notes(None), options=patient)

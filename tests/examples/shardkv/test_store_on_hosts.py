@@ -312,7 +312,9 @@ def test_wildcard_client_address_is_refused() -> None:
     """
 
     async def scenario() -> None:
-        options = HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:1"}, client_address="0.0.0.0:8301")
+        options = HostOptions(
+            cluster="c", node=1, data_dir=None, founders={1: "127.0.0.1:1"}, client_address="0.0.0.0:8301"
+        )
         with pytest.raises(ValueError, match="an address that other nodes can reach"):
             await Node.open(options, ["127.0.0.1:1"])
 

@@ -192,7 +192,7 @@ def test_check_streams_detects_faulty_implementations_with_its_default_settings(
 def test_unauthenticated_streams_are_refused_when_tls_is_configured(tls, folder):
     async def run():
         founders = {1: "a:1", 2: "b:2"}
-        options = [HostOptions(cluster="c", node=id, founders=founders, tls=tls[id]) for id in founders]
+        options = [HostOptions(cluster="c", node=id, data_dir=None, founders=founders, tls=tls[id]) for id in founders]
         async with (
             await Host.open(options[0], streams=UnixStreams(folder)) as first,
             await Host.open(options[1], streams=UnixStreams(folder)),
@@ -217,7 +217,7 @@ class Nothing:
 
 @pytest.mark.slow
 def test_a_blocking_host_listens_on_custom_streams(folder):
-    options = HostOptions(cluster="c", node=1, founders={1: "alone:1"})
+    options = HostOptions(cluster="c", node=1, data_dir=None, founders={1: "alone:1"})
     with BlockingHost(options, streams=UnixStreams(folder)) as host:
         assert host.open_group("g", Nothing()).propose(b"x").result(30) == b"x"
         assert (folder / "alone:1").exists()
@@ -264,7 +264,9 @@ def test_a_custom_stream_that_raises_a_non_os_error_is_reconnected(folder):
 
     async def scenario():
         founders = {1: "failing:1", 2: "failing:2"}
-        one, two = (HostOptions(cluster="c", node=id, founders=founders, tick_seconds=0.02) for id in founders)
+        one, two = (
+            HostOptions(cluster="c", node=id, data_dir=None, founders=founders, tick_seconds=0.02) for id in founders
+        )
         async with (
             await Host.open(one, streams=Failing(folder)) as first,
             await Host.open(two, streams=Failing(folder)) as second,

@@ -357,7 +357,9 @@ def test_a_long_poll_woken_during_apply_is_answered_after_apply_returns():
         return wakers.clear
 
     async def scenario():
-        async with await Host.open(HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:0"})) as host:
+        async with await Host.open(
+            HostOptions(cluster="c", node=1, data_dir=None, founders={1: "127.0.0.1:0"})
+        ) as host:
             group = await host.open_group("main", machine)
             async with await serve_clients(group, "127.0.0.1:0") as server, Client([server.address]) as client:
                 server.add(group, lambda _: b"".join(machine.lines), hold=hold)
@@ -381,7 +383,7 @@ def test_system_exit_in_apply_stops_the_host_and_is_the_cause_of_the_proposals_e
         async def apply(self, requests):
             raise SystemExit(3)
 
-    with BlockingHost(HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:0"})) as host:
+    with BlockingHost(HostOptions(cluster="c", node=1, data_dir=None, founders={1: "127.0.0.1:0"})) as host:
         error = host.open_group("main", Exiting()).propose(b"x").exception()
         host._thread.join(30)
         assert not host._thread.is_alive()
@@ -419,7 +421,7 @@ def test_closing_a_blocking_host_cancels_an_async_apply_that_outlasts_close_seco
                 cancelled.set()
                 raise
 
-    host = BlockingHost(HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:0"}, close_seconds=0.1))
+    host = BlockingHost(HostOptions(cluster="c", node=1, data_dir=None, founders={1: "127.0.0.1:0"}, close_seconds=0.1))
     host.open_group("main", Stuck()).propose(b"x")
     assert begun.wait(30)
     with pytest.raises(TimeoutError):

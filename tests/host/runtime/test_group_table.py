@@ -14,7 +14,7 @@ from pyraft.host import GroupOptions, Host, HostOptions, NotServedError
 from pyraft.host.identity import cluster_id, group_number
 from pyraft.host.support import open_store
 
-ALONE = HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:0"}, tick_seconds=0.01)
+ALONE = HostOptions(cluster="c", node=1, data_dir=None, founders={1: "127.0.0.1:0"}, tick_seconds=0.01)
 
 
 def test_host_groups_is_a_copy_that_lists_open_and_failed_groups_in_opening_order():

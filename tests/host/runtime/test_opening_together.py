@@ -25,7 +25,7 @@ from pyraft.host.log.memory import MemoryLog
 from pyraft.host.snapshots.files import MemoryFiles
 
 NAMES = [f"g{number}" for number in range(8)]
-OPTIONS = HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:0"}, tick_seconds=0.01)
+OPTIONS = HostOptions(cluster="c", node=1, data_dir=None, founders={1: "127.0.0.1:0"}, tick_seconds=0.01)
 
 
 class HeldLog(MemoryLog):

@@ -305,7 +305,7 @@ def test_the_asyncio_task_of_a_blocking_lock_is_deallocated_in_the_event_loops_t
 
 
 def test_a_future_from_blocking_host_call_does_not_keep_its_finished_asyncio_task_alive():
-    options = HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:0"})
+    options = HostOptions(cluster="c", node=1, data_dir=None, founders={1: "127.0.0.1:0"})
     with (
         BlockingHost(options) as host,
         tasks_are_freed_on_the_loop(host.call(running_loop()).result(), "sleep", "running_loop", "fail"),

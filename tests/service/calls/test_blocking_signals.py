@@ -126,7 +126,7 @@ def test_losing_a_lock_interrupts_a_waiting_holder_under_a_debugger_or_profiler(
 @pytest.mark.slow
 def test_a_signal_handler_may_close_a_blocking_host_at_any_line_of_a_call():
     def attempt(line):
-        host = BlockingHost(HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:0"}))
+        host = BlockingHost(HostOptions(cluster="c", node=1, data_dir=None, founders={1: "127.0.0.1:0"}))
         outcome, was_reached = interrupt(host.end_drain, host.close, line, "pyraft.host.threads")
         assert outcome is None or isinstance(outcome, NotServedError)
         host.close()
@@ -156,7 +156,7 @@ def test_a_polling_wait_notices_a_ctrl_c_that_does_not_wake_the_thread(node, wai
         except KeyboardInterrupt:
             was_interrupted.set()
 
-    with BlockingHost(HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:0"})) as host:
+    with BlockingHost(HostOptions(cluster="c", node=1, data_dir=None, founders={1: "127.0.0.1:0"})) as host:
         waiter = threading.Thread(target=block, daemon=True)
         waiter.start()
         assert was_interrupted.wait(10)
@@ -170,7 +170,7 @@ def test_a_blocking_call_that_polls_for_ctrl_c_passes_on_the_coroutines_result_o
         await asyncio.sleep(0.02)
         raise TimeoutError("its own")
 
-    with BlockingHost(HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:0"})) as host:
+    with BlockingHost(HostOptions(cluster="c", node=1, data_dir=None, founders={1: "127.0.0.1:0"})) as host:
         assert host.call(asyncio.sleep(0.02, "late")).result() == "late"
         with pytest.raises(TimeoutError, match="its own"):
             host.call(time_out()).result()

@@ -95,7 +95,7 @@ def test_random_secrets_are_not_taken_for_weak():
 
 def test_no_repr_or_error_shows_a_secret():
     secret = Secret(ONE)
-    options = HostOptions(cluster="c", node=1, listen="127.0.0.1:1", tls=secret)
+    options = HostOptions(cluster="c", node=1, data_dir=None, listen="127.0.0.1:1", tls=secret)
     shown = [repr(one) for one in (secret, options, dataclasses.asdict(options), Credential(secret.credential()))]
     for mistake in (
         lambda: dataclasses.replace(options, tls=ONE),
@@ -113,7 +113,7 @@ def test_no_repr_or_error_shows_a_secret():
 
 
 def test_host_options_derive_the_certificate_for_their_node_id_from_the_secret():
-    options = HostOptions(cluster="c", node=1, listen="127.0.0.1:1", tls=Secret(ONE))
+    options = HostOptions(cluster="c", node=1, data_dir=None, listen="127.0.0.1:1", tls=Secret(ONE))
     assert names(options.tls)[0] == "node-1"
     assert names(dataclasses.replace(options, node=2).tls)[0] == "node-2"
     assert pickle.loads(pickle.dumps(options)) == options != dataclasses.replace(options, tls=Secret(TWO))
