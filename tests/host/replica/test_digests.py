@@ -157,6 +157,11 @@ class Outside(Digested):
         super().__init__()
         self.last_index = 0
 
+    def reconnect(self):
+        new = Outside()
+        new.lines, new.last_index = self.lines, self.last_index
+        return new
+
     async def apply(self, requests):
         await asyncio.sleep(0.5)
         super().apply([one for one in requests if one.index > self.last_index])
@@ -171,7 +176,7 @@ async def restart_after_writes(hosts, machine, *, loses_power=False):
         await hosts.propose(1)
         if number == 5:
             await hosts.on(1, hosts.group(1).change(learners={4: address(4)}))
-    await hosts.read(3)
+    await asyncio.sleep(1)
     hosts.kill(3, loses_power=loses_power)
     hosts.make_notebook = machine
     await hosts.start(3, "main")
@@ -189,7 +194,7 @@ def test_an_external_database_ahead_of_the_log_replay_is_not_reported_as_differi
     async def scenario(hosts):
         hosts.make_notebook = Outside
         await hosts.start_all("main")
-        await restart_after_writes(hosts, lambda: hosts.notebooks[3, "main"], loses_power=loses_power)
+        await restart_after_writes(hosts, hosts.notebooks[3, "main"].reconnect, loses_power=loses_power)
         assert len({(hosts.group(id).status().digest_index, hosts.group(id).status().digest) for id in (1, 2, 3)}) == 1
 
     play(scenario)

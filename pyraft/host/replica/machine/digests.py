@@ -3,8 +3,12 @@
 At every `EVERY`th index, and at each membership change after the bootstrap, each member sends the others a digest. It
 covers the membership, the sessions, and the state machine's digest or else all replies so far (`ReplicaState.digest`).
 A mismatch at the same index means a nondeterministic state machine, corrupt memory, or a log that mixes two histories.
-It is logged once per member and shown in `Group.status()` until a later digest matches. The operator decides what to
-do. Members announce the mismatches they have seen, so a restarted member learns of them when it connects.
+It is logged once per member and shown in `Group.status()` until a later digest matches. Members announce the mismatches
+they have seen, so a restarted member learns of them when it connects.
+
+A member is **outvoted** while a quorum agrees on another state. It then refuses calls, hands its leadership over and
+sends no snapshot, but still votes and stores entries. It never repairs itself, because it may be the only right one.
+Other mismatches stop nothing: a digest that differs on every member may just hash an unsorted set.
 
 An idle group may not reach such an index for months. So members also send their latest digest when they quiesce, and
 every `QUIET_TICKS` while they are awake but apply nothing. While a mismatch is known they do so even when busy.
@@ -13,11 +17,26 @@ Otherwise a repaired member would stay out of service for up to `EVERY` entries.
 
 from __future__ import annotations
 
+from collections.abc import Callable, Collection
 from typing import Final
+
+from pyraft.host.base.announcements import Levels, quorum_against
+from pyraft.host.membership import list_ids
 
 EVERY: int = 1024
 QUIET_TICKS: Final = 50
 _KEPT: Final = 16
+
+
+def why_outvoted(member: int, voters: Collection[int], announced: Callable[[int], Levels]) -> str:
+    """Return the refusal of a `member` that is outvoted, with the way out; or an empty string."""
+    if not (against := quorum_against(member, voters, announced)):
+        return ""
+    return (
+        f"the state of node {member} differs from the one on which the nodes {list_ids(against)} agree. Ask one of "
+        f"those. Start node {member} with their code and settings, or replace it; if its state is the right one, "
+        "back it up with max_age=math.inf"
+    )
 
 
 class Digests:
