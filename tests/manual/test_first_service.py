@@ -37,7 +37,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def test_wheel_installs_only_pyraft_and_its_required_dependencies(folder: Path) -> None:
     packages = next((folder / "env" / "lib").glob("python*/site-packages"))
     installed = {one.metadata["Name"].replace("-", "_") for one in distributions(path=[str(packages)])}
-    assert installed == {"pyraft_core", "protobuf", "sortedcontainers", "mypy_extensions", "librt"}
+    assert installed == {"pyraft_core", "protobuf", "sortedcontainers", "mypy_extensions", "librt", "tqdm"}
 
 
 class Reader:

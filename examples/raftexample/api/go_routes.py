@@ -5,8 +5,9 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from .answers import not_allowed
+from .answers import bad_request, not_allowed
 from .asked import Asked
+from .conditions import has_conditions
 from .keys import METHODS, PARAMETERS
 
 _ID: Final = re.compile(r"/(?:([0-9]{1,19})|(0x[0-9a-f]{1,16}|0o[0-7]{1,22}|0b[01]{1,64}))", re.IGNORECASE)
@@ -27,6 +28,16 @@ def refuse_join(asked: Asked) -> None:
             METHODS,
             f"to add a member, run `raftexample ctl add {id} URL`, or start this node with --go-compat "
             "(without that flag, DELETE /ID deletes a key and removes no member)",
+        )
+
+
+def refuse_write_of_key(asked: Asked, id: int) -> None:
+    """Reject a request for member `id` whose headers show that it was meant for a key."""
+    headers = asked.request.headers
+    if has_conditions(headers) or "Idempotency-Key" in headers:
+        raise bad_request(
+            f"with --go-compat this path is member {id}, and If-Match, If-None-Match and Idempotency-Key are for keys; "
+            "to delete such a key, use /-/txn"
         )
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final
 
@@ -23,8 +23,17 @@ MAX_AGE_SECONDS: Final = 5.0
 class Operation:
     """Health, metrics and dashboard of one node."""
 
-    def __init__(self, credentials: Credentials, host: Host, group: Group, store: Store, traffic: Traffic) -> None:
-        self.health = Health(host, group, max_age=MAX_AGE_SECONDS)
+    def __init__(
+        self,
+        credentials: Credentials,
+        host: Host,
+        group: Group,
+        store: Store,
+        traffic: Traffic,
+        problem: Callable[[], str],
+    ) -> None:
+        """`problem` returns why the API serves no keys, or an empty string."""
+        self.health = Health(host, group, max_age=MAX_AGE_SECONDS, problem=problem)
         self._overview = overview = Overview(host, credentials.others, partial(describe_store, store, traffic))
         self.sources = Sources(store, traffic, credentials.ends)
         self.metrics = Metrics(host, group, prefix=PREFIX, collectors=[NodeCollector(self.sources)])

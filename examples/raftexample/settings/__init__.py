@@ -8,7 +8,7 @@ checks     conflicting and derived settings
 
 from __future__ import annotations
 
-from .sources import parse
+from .sources import parse, parse_restore
 from .table import Settings
 
-__all__ = ["Settings", "parse"]
+__all__ = ["Settings", "parse", "parse_restore"]

@@ -5,11 +5,12 @@ from __future__ import annotations
 from pathlib import Path
 
 from pyraft.admin import is_loopback, join_address
+from pyraft.host.support import check_reach
 
 from .table import DEFAULT_CLUSTER, Settings
 from .values import EXPECTED_MEMBER, founders
 
-_SECURED = "or --insecure, if the network is your own: without them, whoever reaches the port may do everything"
+_OR_INSECURE = "or --insecure, if the network is your own"
 
 
 def join_by_cluster(settings: Settings) -> Settings:
@@ -44,7 +45,6 @@ def complete(settings: Settings) -> Settings:
             )
     settings.cluster = settings.cluster or {}
     _check_files(settings)
-    _check_reach(settings)
     scheme = "https" if settings.cert_file else "http"
     if settings.client_url is None:
         is_known = settings.port and settings.bind not in ("0.0.0.0", "::")
@@ -66,7 +66,7 @@ def _check_files(settings: Settings) -> None:
         raise ValueError("--stream-trusted-ca-file needs --cert-file and --key-file: the node shows a certificate, too")
 
 
-def _check_reach(settings: Settings) -> None:
+def check_ports(settings: Settings) -> None:
     """Raise ValueError if a port lacks the certificates or tokens that it needs, unless --insecure is set.
 
     Every port that other machines can reach needs them. With tokens, the stream port needs its CA even on loopback,
@@ -74,12 +74,15 @@ def _check_reach(settings: Settings) -> None:
     """
     if settings.insecure:
         return
-    if not is_loopback(settings.bind) and not (settings.cert_file and settings.tokens_file):
-        raise ValueError(f"--bind {settings.bind} needs --cert-file, --key-file and --tokens-file, {_SECURED}")
-    own = settings.listen or settings.advertise or settings.cluster.get(settings.id, "")
-    if not is_loopback(own.rpartition(":")[0]) and not settings.peer_cert_file:
-        files = "--peer-cert-file, --peer-key-file and --peer-trusted-ca-file"
-        raise ValueError(f"listening for nodes at {own} needs {files}, {_SECURED}")
+    way_out = f"--bind {settings.bind} needs --cert-file, --key-file and --tokens-file, {_OR_INSECURE}"
+    if not settings.cert_file:
+        check_reach("client", join_address(settings.bind, settings.port), insecure=False, way_out=way_out)
+    if not settings.tokens_file and not is_loopback(settings.bind):
+        raise ValueError(f"without tokens, whoever reaches the client port could read and change all data. {way_out}")
+    if not settings.peer_cert_file:
+        own = settings.listen or settings.advertise or settings.cluster[settings.id]
+        way_out = f"It needs --peer-cert-file, --peer-key-file and --peer-trusted-ca-file, {_OR_INSECURE}"
+        check_reach("node", own, insecure=False, way_out=way_out)
     is_guarded = bool(settings.tokens_file) or not is_loopback(settings.bind)
     if settings.stream_port is not None and is_guarded and not settings.stream_trusted_ca_file:
         raise ValueError("--stream-port does not check tokens: it needs --stream-trusted-ca-file, or --insecure")

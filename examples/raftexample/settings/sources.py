@@ -19,9 +19,9 @@ from pathlib import Path
 from typing import Any, Final, NoReturn
 
 import pyraft
-from pyraft.user_input import InputError, parse_toml, printable, read_text, typed_path, typed_text
+from pyraft.user_input import InputError, argument, parse_toml, printable, read_text, typed_path, typed_text
 
-from .checks import complete, join_by_cluster
+from .checks import check_ports, complete, join_by_cluster
 from .table import Settings
 from .values import flag
 
@@ -49,9 +49,36 @@ Given = dict[str, tuple[str, str]]
 
 
 def parse(arguments: Sequence[str] | None = None, environment: Mapping[str, str] | None = None) -> Settings:
-    """Parse the settings; exit with status 2 if they are invalid."""
-    parser = _parser()
-    options, unknown = parser.parse_known_args(_with_two_dashes(sys.argv[1:] if arguments is None else arguments))
+    """Parse the settings of `raftexample serve`; exit with status 2 if they are invalid."""
+    parser = _parser("raftexample serve", "[OPTION ...]", "One node of a replicated key-value store.")
+    _, settings = _parse(parser, sys.argv[1:] if arguments is None else arguments, environment)
+    try:
+        check_ports(settings)
+    except ValueError as error:
+        parser.error(printable(str(error)))
+    return settings
+
+
+def parse_restore(arguments: Sequence[str], environment: Mapping[str, str] | None = None) -> tuple[Path, Settings]:
+    """Parse the file and the settings of `raftexample restore` likewise. It opens no port, so none is checked."""
+    parser = _parser(
+        "raftexample restore",
+        "FILE [OPTION ...]",
+        "Create the data directory of one initial member of a new store from a backup. Run it for each initial member "
+        "before its first start. It takes the options of `serve`, and uses --id, --cluster, --cluster-name, --data-dir "
+        "and --log.",
+    )
+    parser.add_argument("file", metavar="FILE", type=argument(typed_path), help="a file of `raftexample ctl backup`")
+    options, settings = _parse(parser, arguments, environment)
+    if settings.join:
+        parser.error("--join: only initial members are restored; a node that joins gets the data from them")
+    return options.file, settings
+
+
+def _parse(
+    parser: argparse.ArgumentParser, arguments: Sequence[str], environment: Mapping[str, str] | None
+) -> tuple[argparse.Namespace, Settings]:
+    options, unknown = parser.parse_known_args(_with_two_dashes(arguments))
     environment = os.environ if environment is None else environment
     if unknown:
         parser.error(
@@ -64,7 +91,7 @@ def parse(arguments: Sequence[str] | None = None, environment: Mapping[str, str]
         joins_cluster = _take_join_flag(given)
         values: dict[str, Any] = {_FIELDS[name].name: _read(name, *one) for name, one in given.items()}
         settings = Settings(**values)
-        return complete(join_by_cluster(settings) if joins_cluster else settings)
+        return options, complete(join_by_cluster(settings) if joins_cluster else settings)
     except ValueError as error:
         parser.error(printable(str(error)))
 
@@ -142,11 +169,11 @@ class _Version(argparse.Action):
         raise SystemExit(0)
 
 
-def _parser() -> argparse.ArgumentParser:
+def _parser(command: str, usage: str, description: str) -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
-        prog="raftexample serve",
-        usage="%(prog)s [OPTION ...]",
-        description="One node of a replicated key-value store.",
+        prog=command,
+        usage=f"%(prog)s {usage}",
+        description=description,
         epilog=f"Each option can also be set in the environment, as {PREFIX}DATA_DIR for --data-dir, or in the file of "
         '--config, as data-dir = "...". Flags override the environment, which overrides the file.',
         allow_abbrev=False,

@@ -36,6 +36,7 @@ class Reader:
         asked = SimpleNamespace(
             request=request, raw=lambda _: prefix, number={"from": since, "to": until}.get, flag=lambda *_: True
         )
+        asked.check_access = lambda: None
         READER.set(self)
         self.task = asyncio.create_task(node.watches.serve(asked))
 
