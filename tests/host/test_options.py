@@ -39,9 +39,9 @@ def test_own_address_is_taken_from_the_advertise_option_the_initial_member_list_
 
 # -- what cannot work is refused, with the way out
 
-FOUNDER = partial(HostOptions, cluster="x", node=1, founders=THREE)
-JOINER = partial(HostOptions, cluster="x", node=1, join=["d:1"])
-LISTENING = partial(HostOptions, cluster="x", node=1, listen="a:1")
+FOUNDER = partial(HostOptions, cluster="x", node=1, data_dir=None, founders=THREE)
+JOINER = partial(HostOptions, cluster="x", node=1, data_dir=None, join=["d:1"])
+LISTENING = partial(HostOptions, cluster="x", node=1, data_dir=None, listen="a:1")
 
 
 def refused(make, name, value):
@@ -142,8 +142,8 @@ def test_hosts_serve_with_options_given_as_other_numeric_types():
         founders = {1: _free_address(), 2: _free_address()}
         given = {"cluster": "c", "founders": founders, "limits": limits, "tick_seconds": Fraction(1, 50)}
         async with (
-            await Host.open(HostOptions(node=1, **given)) as one,
-            await Host.open(HostOptions(node=2, **given)) as two,
+            await Host.open(HostOptions(node=1, data_dir=None, **given)) as one,
+            await Host.open(HostOptions(node=2, data_dir=None, **given)) as two,
         ):
             groups = [await host.open_group("g", Total(), options=options) for host in (one, two)]
             assert [await group.propose(b"abc", forward=1) for group in groups] == [b"3", b"6"]
@@ -249,3 +249,13 @@ def test_max_request_bytes_does_not_limit_registrations_or_membership_changes():
             await hosts.propose(1, b"xx")
 
     play(scenario)
+
+
+def test_host_options_without_data_dir_are_refused_with_both_choices():
+    with pytest.raises(TypeError, match=r"needs data_dir: pass the directory .* or data_dir=None to keep everything"):
+        HostOptions(cluster="c", node=1, founders=THREE)
+
+
+def test_insecure_given_as_text_is_refused():
+    with pytest.raises(TypeError, match=r"^insecure is 'no'; expected True or False"):
+        FOUNDER(insecure="no")

@@ -1,15 +1,97 @@
-"""Decides, on each node independently, whether it bootstraps a group and with which initial members."""
+"""Decides, on each node independently, whether it bootstraps a group, and when it may win the group's first election.
+
+An empty directory does not prove that a group is new: the volume may not be mounted. But a node that has the group's
+data knows the directories of the other initial members, and refuses an emptied one in the handshake. So a node that has
+nothing of a group wins no election before the table of nodes has the directory of each voter. It still votes for, and
+follows, a node that has data.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+import asyncio
+from collections.abc import Callable, Collection, Coroutine, Mapping
 
+from pyraft.host.base.announcements import BEHIND, Announcements
 from pyraft.host.errors import GroupError
 from pyraft.host.identity import cluster_id, founding_number
 from pyraft.host.log.interface import Admission, GroupRecord
 from pyraft.host.log.writer import LogWriter
+from pyraft.host.membership import list_ids
 from pyraft.host.net.nodes import NodeTable, PeerRefusedError
+from pyraft.host.net.transport import Transport
 from pyraft.host.replica.driver import Driver
+from pyraft.host.runtime.rivals import Rivals
+
+
+class NewGroups:
+    """Looks for evidence that the groups of which this node has nothing are new."""
+
+    def __init__(
+        self,
+        nodes: NodeTable,
+        groups: Mapping[int, Driver],
+        announcements: Announcements,
+        transport: Transport,
+        rivals: Rivals,
+        spawn: Callable[[Coroutine[None, None, None]], object],
+        retry_seconds: float,
+    ) -> None:
+        """Watch the open `groups`. While one waits for a voter, ask other nodes about it every `retry_seconds`."""
+        self._nodes = nodes
+        self._groups = groups
+        self._announcements = announcements
+        self._transport = transport
+        self._rivals = rivals
+        self._spawn = spawn
+        self._retry_seconds = retry_seconds
+        self._removed: set[int] = set()
+        """The nodes that a group here has removed. That group shows that this directory was not emptied."""
+        self._is_asking = False
+
+    def server_of(self, group: int) -> int:
+        """Return a connected node which announces that it keeps up with a leader of `group`; 0 if there is none."""
+        healthy = (id for id, levels in self._announcements.of_all(group).items() if BEHIND not in levels)
+        return min(filter(self._transport.hears, healthy), default=0)
+
+    def why_waiting(self, group: Driver) -> str:
+        """Return why this node, which has nothing of `group`, must not become its leader; empty if it may."""
+        if absent := self._absent_voters(group):
+            remedy = self._rivals.problem or (
+                "If the group has run before, mount this node's volume. If it is new, start all its initial members "
+                "once, or remove from the cluster those that will not come"
+            )
+            return f"this node has no data of the group, and has never met its initial member, node {absent}. {remedy}"
+        if group.id in group.members.voters and (server := self.server_of(group.group)):
+            return (
+                f"node {server} already serves a group of this name, so this node waits for that group's leader. Only "
+                "its initial members may bootstrap it; the others must pass founders=[] from their first call"
+            )
+        return ""
+
+    def note_members(self, group: Driver) -> None:
+        """Record that `group` was opened, or that its members have changed."""
+        self._removed |= group.members.removed
+        if not self._is_asking and self._waits_for_voter(group):
+            self._is_asking = True
+            self._spawn(self._ask_around())
+
+    def _absent_voters(self, group: Driver) -> str:
+        """List the voters whose directory is unknown. A restored, recovered or converted directory waits for none."""
+        if self._nodes.replaces_a_cluster:
+            return ""
+        known = {id: self._nodes.get(id, even_removed=True) for id in group.members.voters - self._removed}
+        return list_ids(id for id, node in known.items() if node is None or not node.directory)
+
+    def _waits_for_voter(self, group: Driver) -> bool:
+        return bool(group.elections.is_first and self._absent_voters(group))
+
+    async def _ask_around(self) -> None:
+        """Keep asking the nodes in `join` or `founders`, which may have met a voter that is down."""
+        await asyncio.sleep(self._retry_seconds)
+        while any(map(self._waits_for_voter, self._groups.values())):
+            await self._transport.find_refusals()  # A node that does not refuse this one sends its table.
+            await asyncio.sleep(self._retry_seconds)
+        self._is_asking = False
 
 
 def founders_here(

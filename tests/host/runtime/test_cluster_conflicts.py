@@ -31,14 +31,17 @@ def test_new_nodes_do_not_serve_while_one_of_their_initial_members_runs_in_anoth
             assert await hosts.read(1) == [b"kept"]
             assert problems(hosts, 1) == [("other_cluster", False, True)]
             for id in (2, 3):
-                with pytest.raises(NotServedError, match="neither votes nor serves, because node 1 is listed"):
+                with pytest.raises(NotServedError, match="never met its initial member, node 1. node 1 is listed"):
                     await hosts.read(id)
                 hosts.kill(id)
                 await hosts.start(id, "main")
         await asyncio.sleep(1)
         hosts.kill(1)
+        assert not await hosts.serves(2)
+        assert not hosts.hosts[2].cluster_conflict
+        del hosts.disks[1]
+        await hosts.start(1, "main")
         assert await hosts.serves(2)
-        assert problems(hosts, 2) == []
 
     play(scenario, size=1)
 
@@ -47,11 +50,12 @@ def test_new_nodes_do_not_serve_while_one_of_their_initial_members_runs_in_anoth
 def test_nodes_that_have_had_a_leader_report_a_cluster_conflict_but_keep_serving():
     async def scenario(hosts: Hosts):
         await lengthen_list(hosts)
-        for id in (2, 3):
-            await hosts.start(id, "main")
+        first = hosts.disks.pop(1)
+        await hosts.start_all("main")
         await hosts.propose(2, b"second")
-        for id in (2, 3):
+        for id in (1, 2, 3):
             hosts.kill(id)
+        hosts.disks[1] = first
         await hosts.start_all("main")
         await asyncio.sleep(6)
         assert await hosts.read(2) == [b"second"]

@@ -74,30 +74,24 @@ def test_majority_restarted_with_empty_data_directories_refuses_to_serve(
     play(scenario, size)
 
 
-def test_wiped_majority_stops_serving_when_a_node_with_the_old_data_returns() -> None:
-    """One of three nodes is down, and the other two restart with empty disks. To those two the cluster looks new, so
-    they accept writes. The third node then returns with the old data, and the two must stop serving. Once the third is
-    wiped too, the cluster must serve again.
-    """
-
+def test_wiped_majority_waits_for_the_node_with_the_old_data_and_begins_anew_only_once_that_is_wiped_too() -> None:
     async def scenario(hosts: Hosts) -> None:
         await with_a_write(hosts)
         hosts.kill(3)
         await start_empty(hosts, 1, 2)
-        assert await hosts.propose(1, b"anew") == b"1"
+        assert not await hosts.serves(1, seconds=3)
         await hosts.start(3, "main")
         await asyncio.sleep(5)
         for id in (1, 2):
             await assert_stopped(hosts, id, 3)
-        assert hosts.notebooks[3, "main"].lines in ([], [b"kept"])
         await start_empty(hosts, 3)
         assert await hosts.serves(3)
-        assert await hosts.read(3) == [b"anew"]
+        assert await hosts.read(3) == []
 
     play(scenario)
 
 
-def test_wiped_majority_serves_again_if_restarted_without_the_node_that_has_the_old_data() -> None:
+def test_wiped_majority_still_waits_if_restarted_without_the_node_that_has_the_old_data() -> None:
     async def scenario(hosts: Hosts) -> None:
         await with_a_write(hosts)
         await start_empty(hosts, 1, 2)
@@ -107,7 +101,8 @@ def test_wiped_majority_serves_again_if_restarted_without_the_node_that_has_the_
             hosts.kill(id)
         for id in (1, 2):
             await hosts.start(id, "main")
-        assert await hosts.propose(1) == b"1"
+        with pytest.raises(NotServedError, match="has never met its initial member, node 3"):
+            await hosts.propose(1)
 
     play(scenario)
 

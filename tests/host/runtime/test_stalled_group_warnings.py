@@ -20,6 +20,7 @@ def without_leader(number: int) -> Any:
     members = Members(ConfState(voters=(1, 2, 3)))
     quiet = {"leader": 0, "is_resting": False, "log": SimpleNamespace(ticks_under_way=0)}
     quiet["life"] = SimpleNamespace(is_removed=False, suspended="")
+    quiet["elections"] = SimpleNamespace(why_waiting="")
     return SimpleNamespace(id=1, group=number, name=f"g{number}", members=members, **quiet)
 
 
