@@ -31,7 +31,7 @@ def test_new_nodes_do_not_serve_while_one_of_their_initial_members_runs_in_anoth
             assert await hosts.read(1) == [b"kept"]
             assert problems(hosts, 1) == [("other_cluster", False, True)]
             for id in (2, 3):
-                with pytest.raises(NotServedError, match="never met its initial member, node 1. node 1 is listed"):
+                with pytest.raises(NotServedError, match=r"never met its initial member, node 1\. node 1 is listed"):
                     await hosts.read(id)
                 hosts.kill(id)
                 await hosts.start(id, "main")
