@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+import signal
 import sys
 from argparse import REMAINDER, ArgumentParser, Namespace
 from contextlib import suppress
@@ -38,16 +39,37 @@ def arguments() -> Namespace:
 
 
 async def run_while_held(lock: Lock, command: list[str]) -> int:
-    """Run `command` until it ends, the lock is lost, or this process is interrupted; return its exit code."""
-    process = await asyncio.create_subprocess_exec(*command, env={**os.environ, "LOCK_TOKEN": str(lock.token)})
+    """Run `command` until it ends, the lock is lost, or this process is told to stop; return its exit code.
+
+    The command gets a session of its own, so that it can be killed together with all that it has started.
+    """
+    signals = note_signals()
+    environment = {**os.environ, "LOCK_TOKEN": str(lock.token)}
+    process = await asyncio.create_subprocess_exec(*command, env=environment, start_new_session=True)
     ended = asyncio.create_task(process.wait())
     try:
-        while lock.is_held and not ended.done():
+        while lock.is_held and not ended.done() and not signals:
             await asyncio.wait({ended}, timeout=0.1)
     finally:
-        with suppress(ProcessLookupError):
-            process.kill()
-    return await ended
+        with suppress(ProcessLookupError, PermissionError):  # All have ended; macOS raises the latter for zombies.
+            if sys.platform == "win32":
+                process.kill()
+            else:
+                os.killpg(process.pid, signal.SIGKILL)
+    code = await ended
+    return 128 + signals[0] if signals else code
+
+
+def note_signals() -> list[int]:
+    """Return a list that receives the signals which would end this process, but not the command in its session."""
+    signals: list[int] = []
+    if sys.platform != "win32":
+        loop = asyncio.get_running_loop()
+        for number in (signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT):
+            if signal.getsignal(number) is not signal.SIG_IGN:  # as under nohup
+                loop.add_signal_handler(number, signals.append, number)
+        loop.add_signal_handler(signal.SIGTSTP, lambda: None)  # Ctrl-Z would stop the renewals, and not the command.
+    return signals
 
 
 async def run_locked(given: Namespace) -> int:
