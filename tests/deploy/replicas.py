@@ -293,14 +293,22 @@ class Kubernetes(Replicas):
             self.start(number)
             self.wait_until_ready()
 
-    def run_job(self, survivor):
-        text = (DEPLOY / "recover.yaml").read_text().replace("SURVIVOR", f"shop-{survivor}")
+    def run_job(self, survivor, file="recover.yaml"):
+        """Run a job on the volume of one pod. Its placeholder is the one that the manual replaces."""
+        (placeholder,) = re.findall(rf"sed s/(\w+)/\S+/ {file} ", (ROOT / "docs" / "operating.md").read_text())
+        text = (DEPLOY / file).read_text().replace(placeholder, f"shop-{survivor}")
         pod = yaml.safe_load(text)["spec"]["template"]["spec"]
         (container,), (volume,), (claim,) = pod["containers"], pod["volumes"], self.spec["volumeClaimTemplates"]
         assert volume["persistentVolumeClaim"]["claimName"] == f"{claim['metadata']['name']}-shop-{survivor}"
         assert container["image"] == self.container["image"]
         assert self.mounts(survivor, container).items() <= self.mounts(survivor).items()
         return self.attempt(*(self.local(word, survivor) for word in container["command"]))
+
+    def recover(self, number):
+        return self.run_job(number)
+
+    def readmit(self, number):
+        return self.run_job(number, "readmit.yaml")
 
     def back_up(self):
         return self._run_pod("backup.yaml")
@@ -345,6 +353,16 @@ class Compose(Replicas):
         mounts = self.mounts(0) | {"/backups": self.backups}
         return self.run_once(line.replace("$BACKUP", backup).split(), self.environment(0), mounts)
 
+    def recover(self, number):
+        return self.execute(
+            number, "pyraft recover " + line_of_the_page("docker compose run --rm shop-2 pyraft recover ")
+        )
+
+    def readmit(self, number):
+        return self.execute(
+            number, "pyraft readmit " + line_of_the_page("docker compose run --rm shop-0 pyraft readmit ")
+        )
+
     def is_ready(self, number):
         _, *command = self.service(number)["healthcheck"]["test"]
         return self.execute(number, shlex.join(command)).returncode == 0
@@ -368,6 +386,16 @@ class Systemd(Replicas):
         line = "pyraft restore " + line_of_the_page("sudo /opt/shop/env/bin/pyraft restore ")
         mounts = self.mounts(0) | {"/mnt/backups": self.backups}
         return self.run_once(line.replace("$BACKUP", backup).split(), {}, mounts)
+
+    def recover(self, number):
+        return self._run_offline(number, "recover")
+
+    def readmit(self, number):
+        return self._run_offline(number, "readmit")
+
+    def _run_offline(self, number, command):
+        rest = line_of_the_page(f"sudo -u shop /opt/shop/env/bin/pyraft {command} ")
+        return self.run_once(["pyraft", command, *rest.split()], {}, self.mounts(number))
 
     def environment(self, number):
         return dict(line.replace("%H", f"shop-{number}").split("=", 1) for line in unit_values("Environment"))

@@ -14,7 +14,7 @@ import yaml
 from code_blocks import code_of
 from replicas import DEPLOY, ROOT, Compose, Kubernetes, Systemd, image_command, pod_of_job, resources, unit_values
 
-JOBS = ("recover.yaml", "backup.yaml", "restore.yaml")
+JOBS = ("recover.yaml", "readmit.yaml", "backup.yaml", "restore.yaml")
 IS_EXTENDED = bool(os.environ.get("PYRAFT_TEST_EXTENDED"))
 extended = pytest.mark.skipif(not IS_EXTENDED, reason="set PYRAFT_TEST_EXTENDED=1")
 
@@ -115,6 +115,94 @@ def recover(pods):
         pods.wait_until_ready()
         voters, learners = pods.members()
         assert (sorted(voters), learners) == ([0, 1, 2], {})
+
+
+def succeed(done):
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+def stop_all(replicas):
+    for number in replicas.running():
+        replicas.kill(number)
+
+
+def start_all(replicas):
+    for number in range(3):
+        replicas.start(number)
+
+
+def wait_until_old_replicas_are_stopped(replicas):
+    def is_stopped(number):
+        status, text = replicas.ask(number, "GET", "HTTPS", 9121, "/-/ready")
+        return status == 503 and "has recovered without it" in text and "pyraft readmit" in text
+
+    replicas.until(lambda: is_stopped(0) and is_stopped(1))
+
+
+def check_whole(replicas):
+    with replicas.load():
+        replicas.wait_until_ready()
+        voters, learners = replicas.members()
+        assert (sorted(voters), learners) == ([0, 1, 2], {})
+
+
+@pytest.mark.long
+def test_old_volumes_that_return_after_a_recovery_serve_nothing_and_no_write_is_lost(deploy):
+    pods = deploy(Kubernetes)
+    pods.order_at(2)
+    stop_all(pods)
+    succeed(pods.recover(2))
+
+    def exchange_volumes():
+        for number in (0, 1):
+            here, aside = pods.volume(number), pods.folder / f"aside-{number}"
+            aside.mkdir(exist_ok=True)
+            moved = aside.rename(pods.folder / "moving")
+            here.rename(aside)
+            moved.rename(here)
+
+    exchange_volumes()
+    start_all(pods)
+    pods.wait_until_ready()
+    for number in range(3):
+        pods.order_at(number)
+    stop_all(pods)
+    exchange_volumes()
+    start_all(pods)
+    wait_until_old_replicas_are_stopped(pods)
+    assert pods.ask(0, "PUT", "HTTP", 8000, "/orders/in-the-old-history/tea")[0] == 503
+    stop_all(pods)
+    exchange_volumes()
+    start_all(pods)
+    check_whole(pods)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "kind", [Kubernetes, *(pytest.param(one, marks=[extended, pytest.mark.extended]) for one in (Compose, Systemd))]
+)
+def test_readmit_goes_back_from_a_needless_recovery_to_the_writes_that_the_survivor_lacked(deploy, kind):
+    replicas = deploy(kind)
+    replicas.kill(2)
+    replicas.order_at(0)
+    stop_all(replicas)
+    succeed(replicas.recover(2))
+    replicas.start(2)
+    replicas.until(lambda: replicas.ask(2, "GET", "HTTPS", 9121, "/-/health")[0] == 200)
+    for number in (0, 1):
+        replicas.start(number)
+    wait_until_old_replicas_are_stopped(replicas)
+    stop_all(replicas)
+    for number in (0, 1):
+        replicas.start(number)
+    wait_until_old_replicas_are_stopped(replicas)  # without the recovered one
+    assert "pyraft readmit" in replicas.tail(0)
+    stop_all(replicas)
+    for number in (0, 1):
+        succeed(replicas.readmit(number))
+    replicas.empty(2)
+    start_all(replicas)
+    check_whole(replicas)
 
 
 def back_up(replicas):
@@ -268,7 +356,7 @@ def test_kubernetes_manifest_publishes_unready_pod_addresses_and_retains_volumes
     assert not any("subPath" in key for mount in container["volumeMounts"] for key in mount)
     assert container.keys().isdisjoint({"command", "args"}), "replicas.py runs the image's"
     for job in map(pod_of_job, JOBS):
-        assert "metadata" not in job
+        assert labels.keys().isdisjoint(job.get("metadata", {}).get("labels", {}))
         assert job["spec"]["securityContext"] == stateful["template"]["spec"]["securityContext"]
 
 

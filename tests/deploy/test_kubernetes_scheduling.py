@@ -40,12 +40,13 @@ def test_three_replicas_and_then_five_are_spread_over_the_workers(cluster, name,
     assert count_on_workers(5) == of_five
 
 
-def test_backup_restore_and_recover_jobs_are_scheduled_and_do_not_count_as_replicas(cluster):
+def test_jobs_are_scheduled_and_do_not_count_as_replicas(cluster):
     cluster.begin(1, tainted=True)
     cluster.kubectl("apply", "-f", MANIFESTS["shop"], "-f", DEPLOY / "backup.yaml")
     cluster.placement("app=shop", 3)
     cluster.kubectl("create", "job", *line_of_the_page("kubectl create job ").split())
     cluster.kubectl("create", "-f", DEPLOY / "restore.yaml")
     cluster.kubectl("create", "-f", "-", text=(DEPLOY / "recover.yaml").read_text().replace("SURVIVOR", "shop-2"))
-    assert cluster.placement("job-name", 3) == ["worker-0"] * 3
+    cluster.kubectl("create", "-f", "-", text=(DEPLOY / "readmit.yaml").read_text().replace("REPLICA", "shop-1"))
+    assert cluster.placement("job-name", 4) == ["worker-0"] * 4
     assert len(cluster.placement("app=shop", 3)) == 3, "no job counts as a replica"

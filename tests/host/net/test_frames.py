@@ -136,6 +136,7 @@ def test_refusal_codes_keep_their_numbers() -> None:
         "OTHER_CERTIFICATE": 12,
         "UNKNOWN_GROUP": 13,
         "WAITING": 14,
+        "RECOVERED": 15,
     }
 
 

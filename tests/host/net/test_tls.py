@@ -187,6 +187,23 @@ def test_node_name_sets_the_name_required_in_peer_certificates(tmp_path: Path, a
     run(test())
 
 
+@pytest.mark.parametrize(("name", "code"), [("node-2", Refusal.RECOVERED), ("node-3", Refusal.OTHER_CERTIFICATE)])
+def test_only_the_certificate_of_the_dialed_node_can_tell_of_its_recovery(
+    name: str, code: Refusal, tmp_path: Path, authority: trustme.CA
+) -> None:
+    async def test() -> None:
+        one = Host(1, tls=files(tmp_path, "node-1", authority))
+        two = Host(2, tls=files(tmp_path, name, authority))
+        two.nodes.note_replaced(two.nodes.identity.cluster_id)
+        two.nodes.identity = replace(two.nodes.identity, cluster_id="e" * 32)
+        async with running(one, two):
+            one.meet(2, two.address)
+            await until(lambda: any(one.transport.refusals.values()))
+            assert [refusal for refusal, count in one.transport.refusals.items() if count] == [code]
+
+    run(test())
+
+
 def test_a_connection_without_a_client_certificate_is_refused(tmp_path: Path, authority: trustme.CA) -> None:
     async def test() -> None:
         limits = Limits(handshake_seconds=600)  # Only the refusal may end the connection, not a timeout.
