@@ -57,7 +57,7 @@ class TransactionTooLargeError(ValueError):
 
 
 class StoredValueError(Exception):
-    """A stored value does not match the type of its table. Correct the model, or overwrite the value with `set`.
+    """A stored value does not match the type of its table. Correct the model, or replace the value.
 
     Attributes:
         key: The full key, including the table's prefix.
@@ -75,8 +75,8 @@ class StoredValueError(Exception):
 class UnknownFieldsError(Exception):
     """A record has fields that your model lacks, and the write could lose them or attach them to the wrong record.
 
-    Nothing was changed. You can usually avoid this error by modifying and writing the object that you read, instead of
-    a copy.
+    Nothing was changed. To keep the fields, write the object that you read, or mark your copy with `copy_of`. To drop
+    them, call `tx.delete` for the key before `tx.set`.
 
     Attributes:
         key: The full key that you tried to write, including the table's prefix.
