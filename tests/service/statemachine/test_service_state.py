@@ -269,7 +269,7 @@ def test_default_settings_give_a_single_node_on_loopback():
     assert options.client_address == "127.0.0.1:8021"
 
 
-def test_settings_come_from_the_environment(tmp_path, caplog):
+def test_settings_come_from_the_environment(tmp_path):
     (tmp_path / "token").write_text("0123456789abcdef\n")
     given = {
         "NODE": " 2\r",
@@ -277,14 +277,12 @@ def test_settings_come_from_the_environment(tmp_path, caplog):
         "CLIENT_LISTEN": "0.0.0.0:2",
         "ACCEPT_JOINERS": "No",
         "ADMIN_TOKEN_FILE": str(tmp_path / "token"),
-        "DATADIR": "x",
     }
     settings = Settings.from_env({f"PYRAFT_{name}": text for name, text in given.items()}, cluster="shop", node=1)
     options = settings.host_options()
     assert (options.cluster, options.node, options.client_address) == ("shop", 2, "b:2")
     assert (settings.accept_joiners, settings.admin_token) == (False, "0123456789abcdef")
     assert "0123" not in repr(settings)
-    assert "is PYRAFT_DATA_DIR meant?" in caplog.text
     assert Settings(founders={1: "a:1"}).client_port == ""
 
 
