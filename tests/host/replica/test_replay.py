@@ -148,15 +148,15 @@ def test_recovered_node_starts(tmp_path):
 
 
 def test_state_that_outlives_the_process_is_not_compared():
-    class Outside(Digested):
-        stored = {}
+    stored = {}
 
+    class Outside(Digested):
         def apply(self, requests):
-            self.stored.update((request.index, request.data) for request in requests)
+            stored.update((request.index, request.data) for request in requests)
             return [b""] * len(requests)
 
         def digest(self):
-            return b"%d" % len(self.stored)
+            return b"%d" % len(stored)
 
     async def scenario(hosts):
         await outcome(hosts, Outside)
