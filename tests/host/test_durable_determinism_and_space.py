@@ -192,7 +192,7 @@ def restored(directory):
 
 
 def test_deleting_rows_needs_little_extra_disk_space(sql, tmp_path):
-    sql.run("; ".join(f"INSERT INTO parents VALUES ({id}, randomblob(1 << 20))" for id in range(8)))
+    sql.run("; ".join(f"INSERT INTO parents VALUES ({id}, zeroblob(1 << 20))" for id in range(8)))
     sql.save(b"1")
     while sql.reclaim_space():
         pass
@@ -206,7 +206,7 @@ def test_deleting_rows_needs_little_extra_disk_space(sql, tmp_path):
 def test_an_idle_node_gives_the_space_of_deleted_rows_back(tmp_path):
     async def scenario():
         async with opened(tmp_path, Sql(tmp_path / "state")) as group:
-            await group.propose(b"INSERT INTO parents VALUES (1, randomblob(6 << 20))")
+            await group.propose(b"INSERT INTO parents VALUES (1, zeroblob(6 << 20))")
             await group.snapshot()
             await group.propose(b"DELETE FROM parents")
             await until(lambda: size_of(tmp_path / "state") < 3 << 20)
@@ -244,7 +244,7 @@ def test_full_state_copies_from_backup_and_restore_are_removed_afterwards(tmp_pa
 
     async def scenario():
         async with opened(tmp_path, Sql(tmp_path / "state")) as group:
-            await group.propose(b"INSERT INTO parents VALUES (1, randomblob(1 << 20))")
+            await group.propose(b"INSERT INTO parents VALUES (1, zeroblob(1 << 20))")
             before = size_of(tmp_path / "data")
             await save(group, tmp_path / "backup")
             await until(lambda: size_of(tmp_path / "data") < before + (1 << 19))

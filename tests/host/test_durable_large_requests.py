@@ -3,6 +3,7 @@
 import sqlite3
 from contextlib import closing, suppress
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 from disk_setup import killed
@@ -46,11 +47,15 @@ def test_a_kill_loses_no_commit_after_a_request_that_is_undone_and_larger_than_t
             assert reopened.connection.execute("SELECT count(*) FROM rows").fetchone() == (ROWS - 1,)
 
 
-@pytest.mark.parametrize(("version", "is_raised"), [((3, 50, 1), True), ((3, 50, 2), False)])
-def test_only_an_old_sqlite_keeps_64_mib_before_it_spills(tmp_path, monkeypatch, version, is_raised):
+@pytest.mark.parametrize(("version", "spills"), [((3, 50, 1), False), ((3, 50, 2), True)])
+def test_an_old_sqlite_spills_only_while_a_state_is_rebuilt(tmp_path, monkeypatch, version, spills):
     monkeypatch.setattr(sqlite3, "sqlite_version_info", version)
     with closing(Statements(tmp_path)) as machine:
-        assert spill_pages(machine) in (range(15_000, 16_385) if is_raised else range(1, 5000))
+        assert (spill_pages(machine) > 0) == spills
+        found = []
+        machine.rebuild(SimpleNamespace(saved=b"1"), lambda new: found.extend(*new.execute("PRAGMA cache_spill")))
+        assert found[0] > 0
+        assert (spill_pages(machine) > 0) == spills
 
 
 def test_a_shard_spills_at_the_size_of_its_cache(tmp_path):

@@ -1,7 +1,8 @@
 """Descriptors of SQLite's WAL index, the `-shm` file, which must not be closed while a connection uses that file.
 
 Closing one releases all of this process's locks on the file, including SQLite's. The next process to open the database
-would then reset the index while we use it (sqlite.org/howtocorrupt.html, 2.2).
+would then reset the index while we use it (sqlite.org/howtocorrupt.html, 2.2). The same holds for a
+descriptor of the database file.
 """
 
 from __future__ import annotations

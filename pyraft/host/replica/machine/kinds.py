@@ -17,6 +17,11 @@ def uses_files(machine: object) -> TypeGuard[FileStateMachine]:
     return hasattr(machine, "install_files") and isinstance(machine, FileStateMachine)
 
 
+def encodes_first(machine: object) -> bool:
+    """Return True if applying waits until a capture is encoded, since that may share values with the state."""
+    return not uses_files(machine) and getattr(machine, "encodes_while_applying", False) is not True
+
+
 def is_durable(machine: object) -> TypeGuard[DurableStateMachine]:
     """Return True if the state machine keeps its own state on disk."""
     return hasattr(machine, "saved") and isinstance(machine, DurableStateMachine)

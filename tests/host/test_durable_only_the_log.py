@@ -1,0 +1,300 @@
+"""Only the log changes a SqliteStateMachine: what it refuses, and the ordinary SQL that must keep working."""
+
+import sqlite3
+from contextlib import closing
+from types import SimpleNamespace
+
+import pytest
+from disk_setup import killed
+
+from pyraft.host import Request, SqliteStateMachine
+
+
+class Orders(SqliteStateMachine):
+    schema = """
+        CREATE TABLE IF NOT EXISTS orders (item PRIMARY KEY);
+        INSERT OR IGNORE INTO orders VALUES ('first');
+        CREATE TEMP TABLE report (item);
+    """
+
+    def apply_request(self, connection, request):
+        try:
+            connection.executescript(request.data.decode())
+        except sqlite3.Error as error:
+            return str(error).encode()
+        return b""
+
+    def run(self, sql):
+        return self.apply([Request(1, 1, sql.encode())])[0].decode()
+
+    def install(self):
+        self.rebuild(SimpleNamespace(saved=b"1"), lambda new: new.execute("INSERT INTO orders VALUES ('rebuilt')"))
+
+    def column(self, sql="SELECT item FROM orders ORDER BY rowid"):
+        return [value for (value,) in self.connection.execute(sql)]
+
+
+def with_schema(schema):
+    return type("Other", (Orders,), {"schema": schema})
+
+
+@pytest.fixture
+def orders(tmp_path):
+    with closing(Orders(tmp_path / "state")) as machine:
+        yield machine
+
+
+BEFORE = {"new": lambda _: None, "in use": lambda orders: orders.run("SELECT 1"), "installed": Orders.install}
+
+
+@pytest.mark.parametrize(
+    ("sql", "function"),
+    [
+        ("SELECT RANDOM ()", "random"),
+        ("SELECT hex(randomblob(8))", "randomblob"),
+        ("SELECT CURRENT_DATE", "current_date"),
+        ("SELECT date()", "date"),
+        ("SELECT strftime('%s')", "strftime"),
+        ("SELECT strftime('%s', 'N' || 'ow')", "strftime"),
+        ("SELECT time(CAST('now' AS BLOB))", "time"),
+        ("SELECT time('now' || char(0) || 'here')", "time"),
+        ("SELECT datetime(0, 'unixepoch', 'LocalTime')", "datetime"),
+        ("SELECT julianday('2020-01-01', 'utc')", "julianday"),
+        ("CREATE TABLE t (a, b DEFAULT CURRENT_TIMESTAMP); INSERT INTO t (a) VALUES (1)", "current_timestamp"),
+        ("CREATE TABLE t (a CHECK (a IS date(a))); INSERT INTO t VALUES (date('now'))", "date"),
+        ("CREATE VIEW v AS SELECT date('now'); INSERT INTO orders SELECT * FROM v", "date"),
+        ("CREATE TRIGGER t AFTER DELETE ON orders BEGIN SELECT time('now'); END; DELETE FROM orders", "time"),
+    ],
+)
+@pytest.mark.parametrize("before", ["new", "installed"])
+def test_request_that_depends_on_its_node_stops_it_although_the_error_is_caught(orders, before, sql, function):
+    BEFORE[before](orders)
+    with pytest.raises(RuntimeError, match=rf"a request calls {function}\(\)"):
+        orders.run(sql)
+    with pytest.raises(RuntimeError):
+        orders.save(b"2")
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        "date('2020-01-31', '+1 month', 'weekday 0')",
+        "datetime(1580464800, 'unixepoch')",
+        "strftime('now', '2020-01-01')",
+        "julianday('2020-01-01T10:00:00+02:00')",
+        "time(2458850.25)",
+        "date('nowhere')",
+        "date(NULL, 'localtime')",
+        "strftime()",
+        "coalesce((SELECT max(item) FROM orders), datetime('now'))",
+        "CASE WHEN (SELECT count(*) FROM orders) THEN 1 ELSE date('now') || random() END",
+        "random(1)",
+        "timediff('2020-01-01', '2019-01-01')",
+    ],
+)
+def test_deterministic_expression_has_the_result_or_error_of_plain_sqlite(orders, value):
+    script = f"INSERT INTO orders VALUES (quote({value}) || '!')"
+    with closing(sqlite3.connect(":memory:")) as plain:
+        plain.executescript(Orders.schema)
+        assert orders.run(script).encode() == orders.apply_request(plain, Request(1, 1, script.encode()))
+        assert orders.column() == [item for (item,) in plain.execute("SELECT item FROM orders ORDER BY rowid")]
+
+
+@pytest.mark.parametrize(
+    "table",
+    ["(day CHECK (day IS date(day)))", "(day, next AS (date(day, '+1 day')))", "(day); CREATE INDEX i ON t (date(day))"],
+)
+@pytest.mark.parametrize(
+    "insert",
+    [
+        lambda db: db.execute("INSERT INTO t (day) VALUES ('now')"),
+        lambda db: db.execute("INSERT INTO t (day) VALUES (:day)", {"day": "now"}),
+        lambda db: db.executemany("INSERT INTO t (day) VALUES (?), (?)", [("2020-01-01", "now")]),
+    ],
+)
+def test_input_now_that_sqlite_itself_refuses_gets_its_error_and_stops_no_node(tmp_path, table, insert):
+    class Days(Orders):
+        schema = f"CREATE TABLE t {table}"
+
+        def apply_request(self, connection, request):
+            with pytest.raises(sqlite3.OperationalError, match="non-deterministic use") as caught:
+                insert(connection)
+            return str(caught.value).encode()
+
+    with closing(Days(tmp_path)) as days, closing(sqlite3.connect(":memory:")) as plain:
+        plain.executescript(Days.schema)
+        assert [days.run(""), days.run("")] == [days.apply_request(plain, None).decode()] * 2
+        days.save(b"1")
+
+
+@pytest.mark.parametrize("count", [0, -1])
+def test_applications_own_function_stays_also_after_a_snapshot(orders, count):
+    orders.connection.create_function("RANDOM", count, lambda: 4)
+    for _ in range(2):
+        assert orders.run("INSERT INTO orders VALUES (random())") == ""
+        assert orders.column()[-1] == 4
+        orders.install()
+
+
+def test_own_function_with_other_arguments_does_not_hide_the_built_in_one(orders):
+    orders.connection.create_function("random", 1, lambda seed: seed)
+    assert orders.run("SELECT random(7)") == ""
+    with pytest.raises(RuntimeError, match="calls random"):
+        orders.run("SELECT random()")
+
+
+def test_untrusted_schema_can_still_use_dates(orders):
+    orders.connection.execute("PRAGMA trusted_schema=OFF")
+    assert orders.run("CREATE TABLE t (a, b AS (date(a))); INSERT INTO t VALUES ('2020-01-01 10:00')") == ""
+    assert orders.column("SELECT b FROM t") == ["2020-01-01"]
+
+
+@pytest.mark.parametrize("before", BEFORE.values(), ids=BEFORE)
+@pytest.mark.parametrize(
+    "write",
+    [
+        lambda db: db.execute('UPDATE OR IGNORE main."Orders" SET item = item || 1'),
+        lambda db: db.execute("WITH one (n) AS (SELECT 1) REPLACE INTO orders SELECT n FROM one"),
+        lambda db: db.cursor().executemany("INSERT OR IGNORE INTO orders VALUES (?)", [(1,)]),
+        lambda db: db.executescript("SELECT 1; /* all */ DELETE FROM orders"),
+        lambda db: db.execute("DROP TABLE orders"),
+        lambda db: db.execute("SAVEPOINT report"),
+        lambda db: db.executescript(
+            "CREATE TEMP TRIGGER t AFTER INSERT ON report BEGIN DELETE FROM orders; END; INSERT INTO report VALUES (1)"
+        ),
+    ],
+)
+def test_write_or_savepoint_outside_a_request_is_refused_and_the_state_goes_on(orders, before, write):
+    before(orders)
+    rows = orders.column()
+    with pytest.raises(sqlite3.OperationalError, match="outside apply_request"):
+        write(orders.connection)
+    assert orders.run("INSERT INTO orders VALUES ('next')") == ""
+    assert orders.column() == [*rows, "next"]
+
+
+@pytest.mark.parametrize(
+    "sql", ["DELETE FROM counted", "UPDATE sqlite_sequence SET seq = 9", "INSERT INTO words VALUES ('tea')"]
+)
+def test_statement_that_a_request_has_prepared_is_refused_outside_it(orders, sql):
+    orders.run("CREATE TABLE counted (id INTEGER PRIMARY KEY AUTOINCREMENT); CREATE VIRTUAL TABLE words USING fts5(a)")
+    assert orders.run(sql) == ""
+    with pytest.raises(sqlite3.OperationalError, match="outside apply_request"):
+        orders.connection.execute(sql)
+    assert orders.run(sql) == ""
+
+
+def test_blob_is_read_only_outside_a_request(orders):
+    orders.run("CREATE TABLE files AS SELECT x'0102' AS data")
+    with orders.connection.blobopen("files", "data", 1) as blob:
+        assert blob.read(1) == b"\1"
+        with pytest.raises(sqlite3.OperationalError, match="readonly"):
+            blob.write(b"\7")
+
+
+@pytest.mark.parametrize("before", BEFORE.values(), ids=BEFORE)
+def test_reader_may_use_the_clock_and_temp_tables_and_define_what_has_no_rows(orders, before):
+    before(orders)
+    orders.connection.executescript("""
+        INSERT INTO report SELECT item FROM orders WHERE datetime('now') > CURRENT_DATE ORDER BY random();
+        CREATE INDEX by_length ON orders (length(item)); DROP INDEX by_length;
+        CREATE VIEW shown AS SELECT * FROM orders; DROP VIEW shown;
+        CREATE TABLE old (id INTEGER PRIMARY KEY AUTOINCREMENT);
+        ALTER TABLE old RENAME TO new; ALTER TABLE new ADD COLUMN note;
+        CREATE VIRTUAL TABLE words USING fts5(word); CREATE VIRTUAL TABLE boxes USING rtree(id, low, high);
+        ANALYZE; PRAGMA optimize;
+    """)
+    assert sorted(orders.column("WITH mine AS (SELECT item FROM report) SELECT * FROM mine")) == orders.column()
+    assert orders.run("INSERT INTO words VALUES ('tea'); INSERT INTO boxes VALUES (1, 2, 3)") == ""
+
+
+def test_reader_may_be_the_first_to_use_a_virtual_table(tmp_path):
+    with closing(Orders(tmp_path)) as orders:
+        orders.run("CREATE VIRTUAL TABLE boxes USING rtree(id, low, high); INSERT INTO boxes VALUES (1, 2, 3)")
+        orders.save(b"1")
+    with closing(Orders(tmp_path)) as orders:
+        orders.connection.execute("INSERT INTO report SELECT id FROM boxes")
+        assert orders.run("INSERT INTO boxes VALUES (2, 4, 5)") == ""
+        assert (orders.column("SELECT * FROM report"), orders.column("SELECT id FROM boxes")) == ([1], [1, 2])
+
+
+def test_overridden_apply_may_write_on_behalf_of_its_requests(tmp_path):
+    class Audited(Orders):
+        def apply(self, requests):
+            replies = super().apply(requests)
+            self.connection.executemany("INSERT INTO orders VALUES (?)", [(one.data,) for one in requests])
+            return replies
+
+    with closing(Audited(tmp_path)) as orders:
+        orders.run("SELECT 1")
+        assert orders.column() == ["first", b"SELECT 1"]
+
+
+def test_open_cursor_shows_nothing_of_a_later_request(orders):
+    orders.run("INSERT INTO orders VALUES ('second'), ('third'), ('fourth')")
+    cursor = orders.connection.execute("SELECT item FROM orders ORDER BY rowid")
+    assert cursor.fetchone() == ("first",)
+    orders.run("UPDATE orders SET item = upper(item)")
+    assert cursor.fetchall() == [("second",), ("third",), ("fourth",)]
+
+
+TABLE = "CREATE TABLE IF NOT EXISTS orders (item PRIMARY KEY);"
+
+
+@pytest.mark.parametrize(
+    ("later", "expected"),
+    [
+        (Orders.schema, ["kept"]),
+        (f"{TABLE} BEGIN; REPLACE INTO main.ORDERS VALUES ('seed;'); COMMIT; -- the end", ["kept"]),
+        (f"{TABLE} DELETE FROM orders; INSERT INTO orders VALUES ('seed')", ["kept"]),
+        (f"{TABLE} UPDATE orders SET item = 'reset'; PRAGMA foreign_keys = ON", ["kept"]),
+        (f"DROP TABLE IF EXISTS orders; {TABLE} INSERT INTO orders VALUES ('constant')", ["constant"]),
+        (f"ALTER TABLE orders RENAME TO old; {TABLE} INSERT INTO orders SELECT * FROM old; DROP TABLE old", ["kept"]),
+        (
+            "CREATE TABLE new (a); CREATE TRIGGER t AFTER INSERT ON new BEGIN INSERT INTO orders VALUES (new.a); END;"
+            "INSERT INTO new VALUES ('audit')",
+            ["kept", "audit"],
+        ),
+    ],
+)
+def test_schema_of_a_saved_state_changes_rows_only_in_the_tables_that_it_creates(orders, tmp_path, later, expected):
+    orders.run("UPDATE orders SET item = 'kept' WHERE item = 'first'")
+    orders.save(b"1")
+    with closing(with_schema(later)(killed(tmp_path / "state", tmp_path / "killed"))) as restarted:
+        assert restarted.column() == expected
+
+
+def test_table_that_a_failed_start_has_created_gets_its_rows_at_the_next(tmp_path):
+    roles = "CREATE TABLE IF NOT EXISTS roles (name); INSERT INTO roles VALUES ({})"
+    with closing(Orders(tmp_path)) as orders:
+        orders.save(b"1")
+    with pytest.raises(sqlite3.OperationalError, match="no such function"):
+        with_schema(roles.format("missing()"))(tmp_path)
+    for _ in range(2):
+        with closing(with_schema(roles.format("'admin'"))(tmp_path)) as upgraded:
+            assert upgraded.column("SELECT name FROM roles") == ["admin"]
+
+
+def test_request_may_drop_the_hosts_table(orders, tmp_path):
+    assert orders.run("DROP TABLE pyraft_saved") == ""
+    assert orders.run("INSERT INTO orders VALUES ('next')") == ""
+    orders.save(b"2")
+    with closing(Orders(killed(tmp_path / "state", tmp_path / "killed"))) as restarted:
+        assert (restarted.saved(), restarted.column()) == (b"2", ["first", "next"])
+
+
+@pytest.mark.parametrize(("level", "expected"), [("OFF", 1), ("FULL", 2)])
+@pytest.mark.parametrize("place", ["set_up_connection", "schema", "connection"])
+def test_no_request_is_committed_with_synchronous_off(tmp_path, place, level, expected):
+    pragma = f"PRAGMA synchronous={level}"
+
+    class Tuned(Orders):
+        schema = Orders.schema + pragma * (place == "schema")
+
+        def set_up_connection(self, connection):
+            connection.execute(pragma * (place == "set_up_connection"))
+
+    with closing(Tuned(tmp_path)) as tuned:
+        tuned.connection.execute(pragma * (place == "connection"))
+        tuned.run("SELECT 1")
+        assert tuned.column("PRAGMA synchronous") == [expected]
