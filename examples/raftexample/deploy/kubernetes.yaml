@@ -18,7 +18,12 @@
 #   kubectl exec -i raftexample-1 -- raftexample ctl status --token-file /dev/stdin < certs/operator.token
 #   kubectl port-forward service/raftexample-clients 9121
 #
-# These three bootstrap the cluster. More `replicas` do not join by themselves: see examples/raftexample/operating.md.
+# With that port, this makes a backup, which restore.yaml restores:
+#
+#   raftexample ctl --endpoints https://localhost:9121 --ca-file certs/ca.pem --token-file certs/operator.token backup store.backup
+#
+# These three bootstrap the cluster, which serves once all of them have started. More `replicas` do not join by
+# themselves: see examples/raftexample/operating.md.
 apiVersion: v1
 kind: Service
 metadata:

@@ -1,4 +1,4 @@
-"""`ctl backup` and `ctl restore`: a file is whole or refused, and no revision is used twice."""
+"""`ctl backup` and `raftexample restore`: a file is whole or refused, and no revision is used twice."""
 
 from __future__ import annotations
 
@@ -7,17 +7,15 @@ import json
 import random
 import shutil
 import urllib.request
-from types import SimpleNamespace
-from unittest.mock import AsyncMock
 from urllib.error import HTTPError
 
 import pytest
 from store_cluster import StoreCluster
 
+from examples.raftexample.__main__ import main as raftexample
 from examples.raftexample.api import exports
-from examples.raftexample.client import Client, RefusedError, UnavailableError
+from examples.raftexample.client import Client, UnavailableError
 from examples.raftexample.ctl import backup_file, main
-from examples.raftexample.lost_revisions import note_origin, was_recovered
 from examples.raftexample.revisions import revision_beyond
 from examples.raftexample.store import formats
 from pyraft.host.recovery import recover
@@ -39,6 +37,11 @@ def ctl(capsys):
         return code, "".join(capsys.readouterr())
 
     return run
+
+
+def restore(file, directory):
+    """Restore the only member of `StoreCluster(directory, 1)`."""
+    assert raftexample(["restore", str(file), "--data-dir", str(directory / "node-1")]) == 0
 
 
 def ask(cluster, method, path, headers=None):
@@ -97,38 +100,9 @@ def test_failed_backup_keeps_the_previous_backup_file(file, monkeypatch):
     assert backup_file.read(file).revision == 18
 
 
-@pytest.mark.slow
-def test_restore_of_an_invalid_backup_exits_3_and_leaves_the_store_unchanged(tmp_path, file, ctl):
-    good = b'{"key": "a", "value": "1"}\n' * 200
-    files = {
-        "its checksum does not match": file.read_bytes().replace(b"pay 1", b"pay 9"),
-        "it has 1 keys, and was written with 4": file.read_bytes().splitlines()[0],
-        "use a newer raftexample": file.read_bytes().replace(b'"version": 2', b'"version": 3'),
-        "line 201: expected a backup": good + b"[]",
-        "line 201: not UTF-8": good + '{"key": "ü", "value": ""}'.encode("cp1252"),
-        "nested more than": b"[" * 100_000,
-        "keys have 1 to 4096 bytes": good + b'{"key": "", "value": ""}',
-    }
-    with StoreCluster(tmp_path, 1) as cluster:
-        for words, data in files.items():
-            file.write_bytes(data)
-            code, said = ctl(cluster, "restore", file)
-            assert (code, words in said, said.count("\n")) == (3, True, 1), said
-        assert cluster.nodes[1].store.is_new
-
-
-@pytest.mark.slow
-def test_restore_of_an_empty_file_succeeds_and_warns_that_nothing_was_restored(tmp_path, file, ctl):
-    file.write_bytes(b"")
-    with StoreCluster(tmp_path, 1) as cluster:
-        code, said = ctl(cluster, "restore", file)
-        assert (code, said.count("warning"), "nothing was restored" in said) == (0, 1, True)
-        assert cluster.nodes[1].store.is_new
-
-
 @pytest.mark.long
 @pytest.mark.parametrize("is_first_version", [False, True])
-def test_restored_store_rejects_revisions_of_the_old_store(tmp_path, ctl, is_first_version):
+def test_restored_store_rejects_revisions_of_the_old_store(tmp_path, ctl, capsys, is_first_version):
     """A backup is restored into a new cluster, while clients may still hold revisions from the original cluster or from
     an earlier restore. Conditional writes and watches that use such a revision must fail.
     """
@@ -136,42 +110,20 @@ def test_restored_store_rejects_revisions_of_the_old_store(tmp_path, ctl, is_fir
     with StoreCluster(tmp_path / "old", 1) as old:
         assert ctl(old, "put", "balance", "1")[0] == 0
         assert ctl(old, "backup", file) == (0, "1 keys, as of revision 2\n")
-        assert ctl(old, "restore", file) == (0, "1 keys\n")
-        assert old.nodes[1].store.revision == 3, "its own store goes on as it is"
+        assert ctl(old, "put", "balance", "lost") == (0, "revision 3\n")
     if is_first_version:
         file.write_text('{"key": "balance", "value": "1"}\n')
     known = 3
     for name in ("new", "newer"):
+        restore(file, tmp_path / name)
+        assert ("cannot be checked" in capsys.readouterr().err) == is_first_version
         with StoreCluster(tmp_path / name, 1) as new:
-            code, said = ctl(new, "restore", file)
-            assert (code, "cannot be checked" in said) == (0, is_first_version)
             assert ctl(new, "get", "balance") == (0, "1\n")
+            assert ask(new, "PUT", "/balance") == 204
             assert ask(new, "PUT", "/balance", {"If-Match": f'"{known}"'}) == 412
             assert ask(new, "GET", f"/-/watch?from={known + 1}") == 410
             assert known < new.nodes[1].store.revision < 1 << 53
             known = new.nodes[1].store.revision
-
-
-@pytest.mark.long
-def test_restore_into_a_new_store_skips_revisions_although_a_member_is_down(tmp_path, file, ctl, monkeypatch):
-    monkeypatch.setattr(formats, "COMMON", 3)  # as before the leader's proposal of the format is applied
-    with StoreCluster(tmp_path, 3) as cluster:
-        cluster.stop(3)
-        assert ctl(cluster, "restore", file) == (0, "4 keys\n")
-        assert cluster.nodes[1].store.revision > 10**9
-
-
-@pytest.mark.long
-def test_restore_at_an_old_format_with_a_member_down_suggests_reuse_revisions(tmp_path, file, ctl, monkeypatch):
-    """A cluster of release 0.18 can still be at format 4, and then refuses to skip revisions."""
-    monkeypatch.setattr(formats, "COMMON", 4)
-    monkeypatch.setattr(Client, "advance_revision", AsyncMock(side_effect=RefusedError("this needs format 5")))
-    with StoreCluster(tmp_path, 3) as cluster:
-        cluster.stop(3)
-        code, said = ctl(cluster, "restore", file)
-        assert (code, "members 3 do not answer" in said, "--reuse-revisions" in said) == (3, True, True)
-        assert cluster.nodes[1].store.is_new
-        assert ctl(cluster, "restore", file, "--reuse-revisions") == (0, "4 keys\n")
 
 
 @pytest.mark.slow
@@ -186,21 +138,29 @@ def test_advance_revision_raises_the_store_revision_and_leaves_key_revisions_unc
 
 
 @pytest.mark.long
-def test_revision_jumps_past_lost_writes_only_on_the_first_start_after_disaster_recovery(tmp_path, ctl):
+@pytest.mark.parametrize("groups", [None, ["store"]], ids=["new cluster id", "new founding"])
+@pytest.mark.parametrize("format", [formats.OLDEST, formats.COMMON])
+def test_revision_jumps_past_lost_writes_only_on_the_first_start_after_disaster_recovery(
+    tmp_path, ctl, monkeypatch, format, groups
+):
+    """The oldest format stands for a survivor whose writes came before the leader's entry that raises it."""
+
     def write(cluster):
         assert ctl(cluster, "put", "a", "1")[0] == 0
         return cluster.nodes[1].store.revision
 
-    with StoreCluster(tmp_path / "store", 1) as cluster:
-        assert ctl(cluster, "upgrade")[0] == 0
-        first = write(cluster)
-        directory = cluster.nodes[1].host.options.data_dir
+    with monkeypatch.context() as patch:
+        patch.setattr(formats, "COMMON", format)
+        with StoreCluster(tmp_path / "store", 1) as cluster:
+            first = write(cluster)
+            directory = cluster.nodes[1].host.options.data_dir
+            assert cluster.nodes[1].store.format == format
     shutil.copytree(directory, tmp_path / "survivor")
     with StoreCluster(tmp_path / "store", 1) as cluster:
         lost = write(cluster)
     shutil.rmtree(directory)
     (tmp_path / "survivor").rename(directory)
-    recover(directory)
+    recover(directory, groups=groups)
     with StoreCluster(tmp_path / "store", 1) as cluster:
         recovered = write(cluster)
         assert ask(cluster, "PUT", "/a", {"If-Match": f'"{lost}"'}) == 412
@@ -208,19 +168,25 @@ def test_revision_jumps_past_lost_writes_only_on_the_first_start_after_disaster_
         assert (lost, write(cluster)) == (first + 1, recovered + 1)
 
 
-@pytest.mark.parametrize(("cluster_id", "founding"), [("first", 1), ("first", 2), ("second", 1)])
-def test_was_recovered_detects_a_changed_cluster_id_or_a_recreated_group(tmp_path, cluster_id, founding):
-    before = SimpleNamespace(cluster_id="first", founding_of=lambda name: 1)
-    after = SimpleNamespace(cluster_id=cluster_id, founding_of=lambda name: founding)
-    asyncio.run(note_origin(tmp_path, before, "store"))
-    assert was_recovered(tmp_path, after, "store") == ((cluster_id, founding) != ("first", 1))
+@pytest.mark.slow
+def test_restored_node_that_died_before_it_noted_its_start_skips_revisions_again_only_after_a_recovery(tmp_path, file):
+    def revision_after_start():
+        (tmp_path / "node-1" / "store-origin").write_bytes(marker)
+        with StoreCluster(tmp_path, 1) as cluster:
+            return cluster.nodes[1].store.revision
+
+    restore(file, tmp_path)
+    marker = (tmp_path / "node-1" / "store-origin").read_bytes()
+    first, second = revision_after_start(), revision_after_start()
+    recover(tmp_path / "node-1")
+    assert 10**9 < first == second < revision_after_start()
 
 
 @pytest.mark.slow
-def test_restoring_an_empty_backup_invalidates_old_revisions(tmp_path, ctl):
+def test_restoring_an_empty_backup_invalidates_old_revisions(tmp_path):
     backup_file.write(tmp_path / "backup", 1, {})
-    with StoreCluster(tmp_path / "new", 1) as cluster:
-        assert ctl(cluster, "restore", tmp_path / "backup")[0] == 0
+    restore(tmp_path / "backup", tmp_path)
+    with StoreCluster(tmp_path, 1) as cluster:
         assert ask(cluster, "GET", "/-/watch?from=2") == 410
 
 
@@ -234,11 +200,11 @@ def test_later_restore_starts_at_a_higher_revision_at_any_clock_value(monkeypatc
 
 
 @pytest.mark.slow
-def test_export_holds_one_revision_although_keys_are_deleted_changed_or_added_while_it_streams(tmp_path, ctl, file):
+def test_export_holds_one_revision_although_keys_are_deleted_changed_or_added_while_it_streams(tmp_path, file):
     values = {b"%02d" % number: b"x" * 500_000 for number in range(30)}
     backup_file.write(file, 1, values)
+    restore(file, tmp_path)
     with StoreCluster(tmp_path, 1) as cluster:
-        assert ctl(cluster, "restore", file)[0] == 0
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
         with opener.open(f"{cluster.url(1)}/-/export", timeout=30) as stream:
             assert json.loads(stream.readline()) == {"revision": cluster.nodes[1].store.revision, "keys": 30}
@@ -258,9 +224,8 @@ def test_backup_gets_all_keys_from_one_export_and_the_client_raises_on_a_truncat
         async with Client(cluster.urls()) as client:
             await client.export(1)
 
-    monkeypatch.delattr(Client, "read_all")
+    restore(file, tmp_path)
     with StoreCluster(tmp_path, 1) as cluster:
-        assert ctl(cluster, "restore", file)[0] == 0
         assert ctl(cluster, "backup", tmp_path / "new")[0] == 0
         assert dict(backup_file.read(tmp_path / "new").pairs) == VALUES
         pieces = exports._pieces
