@@ -26,8 +26,10 @@ def test_removal_that_leaves_no_working_quorum_is_accepted_only_by_force(tmp_pat
     async def scenario():
         async with start(tmp_path, 1, *founders) as ask, start(tmp_path, 2, *founders):
             group = ask.node.group
-            await until(lambda: group.leader)
-            await group.transfer(1)
+            async with start(tmp_path, 3, *founders):
+                await until(lambda: group.leader)
+                await group.transfer(1)
+            await asyncio.sleep(5)  # virtual: the leader notices that node 3 has gone
             status, body, _ = await ask("DELETE", "/-/members/2?wait=false")
             assert (status, b"no quorum" in body) == (409, True)
             status, body, _ = await ask("DELETE", "/-/members/2?wait=false&force=true&version=1")

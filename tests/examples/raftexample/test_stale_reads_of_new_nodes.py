@@ -1,7 +1,10 @@
-"""A node that has received nothing does not call the store empty, unless it is an initial member."""
+"""A node that has received nothing does not call the store empty."""
+
+import asyncio
 
 import pytest
-from store_node import node_of, run, serving
+import virtual_time
+from store_node import node_of, serving
 from waiting import until
 
 from pyraft.processes import free_ports
@@ -17,7 +20,11 @@ STALE_READS = (
 
 
 async def statuses(ask):
-    return [(await ask("GET", path))[0] for path in STALE_READS]
+    return [status for status, _, _ in await asyncio.gather(*(ask("GET", path) for path in STALE_READS))]
+
+
+def run(scenario):
+    virtual_time.run(scenario, real_seconds=0.001)
 
 
 def test_joining_node_refuses_stale_reads_until_it_is_added(tmp_path):
@@ -37,10 +44,10 @@ def test_joining_node_refuses_stale_reads_until_it_is_added(tmp_path):
     run(scenario())
 
 
-def test_initial_member_answers_stale_reads_before_the_first_election(tmp_path):
+def test_initial_member_refuses_stale_reads_before_the_first_election(tmp_path):
     async def scenario():
         async with node_of(tmp_path, "--cluster", ",".join(f"127.0.0.1:{port}" for port in free_ports(3))) as ask:
             await until(lambda: ask.node.group.members.ids)  # It applies the initial members after its first sync.
-            assert await statuses(ask) == [404, 404, 404, 200]
+            assert await statuses(ask) == [503] * 4
 
     run(scenario())
