@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import signal
+from collections.abc import Callable
 from contextlib import suppress
 from itertools import pairwise
 from pathlib import Path
 from random import Random
+from subprocess import Popen
 from typing import cast
 
 import pytest
@@ -246,3 +249,23 @@ def test_lock_is_renewed_while_its_holder_lives_and_passes_on_when_the_holder_is
 
     with Servers("examples.lock", tmp_path) as servers:
         asyncio.run(scenario(servers))
+
+
+@pytest.mark.long
+@pytest.mark.posix
+def test_no_child_of_the_command_outlives_its_lock(tmp_path: Path) -> None:
+    """The child inherits the output of `run`, so that pipe ends only with the child."""
+
+    def code_after(script: str, end: Callable[[Popen[str]], object]) -> int:
+        with servers.client("run", "--seconds", "4", "a", "sh", "-c", script) as holder:
+            assert holder.stdout is not None
+            assert holder.stdout.readline() == "begun\n"
+            end(holder)
+            holder.communicate(timeout=60)
+        return holder.returncode
+
+    waits = "sleep 100 & echo begun; wait"
+    with Servers("examples.lock", tmp_path) as servers:
+        assert code_after("sleep 100 & echo begun; exit 3", lambda _: None) == 3
+        assert code_after(waits, Popen.terminate) == 128 + signal.SIGTERM
+        assert code_after(waits, lambda _: [servers.kill(id) for id in (1, 2)]) != 0

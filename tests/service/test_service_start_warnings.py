@@ -1,4 +1,4 @@
-"""A service runs with a warning where a `capture` or a setting is doubtful, and refuses only what would mislead."""
+"""A service runs with a warning where a `capture` or a setting is doubtful."""
 
 import asyncio
 import sqlite3
@@ -6,7 +6,7 @@ import sqlite3
 import pytest
 
 from pyraft.processes import free_ports
-from pyraft.service import Service, Settings, SettingsError, State, command
+from pyraft.service import Service, Settings, State, command
 
 
 def alone(tmp_path, **more):
@@ -59,15 +59,3 @@ def test_pyraft_epoch_setting_logs_a_warning_only_if_the_wall_clock_overrides_it
 
     asyncio.run(life())
     assert ("PYRAFT_EPOCH is" in caplog.text) == is_told
-
-
-@pytest.mark.parametrize("environ", [{"PYRAFT_REPLICAS": "1"}, {"PYRAFT_SEEDS": "42"}, {"PYRAFT_PEERS": "none"}])
-def test_unsupported_environment_variable_only_logs_a_warning_if_it_holds_no_node_address(environ, caplog):
-    assert Settings.from_env(environ).founders == {}
-    assert f"{next(iter(environ))} is not used" in caplog.text
-
-
-@pytest.mark.parametrize("nodes", ["b:9021", "a,b", "a b", "b.shop", "10.0.0.2"])
-def test_node_addresses_in_pyraft_peers_raise_an_error_that_suggests_pyraft_founders(nodes):
-    with pytest.raises(SettingsError, match="write PYRAFT_FOUNDERS"):
-        Settings.from_env({"PYRAFT_PEERS": nodes})

@@ -1,7 +1,8 @@
-"""Settings of replicas without configured ids, and misspelled, unused or empty environment variables."""
+"""Settings of replicas without configured ids, and variables that are misspelled, empty, or hidden by code."""
 
 import asyncio
-import logging
+import re
+from functools import partial
 
 import pytest
 
@@ -55,7 +56,7 @@ def test_invalid_settings_beside_a_founders_list_raise_an_error_that_names_the_c
 @pytest.mark.parametrize(
     "environ",
     [
-        {"PYRAFT_ID": "2", "PYRAFT_CLUSTER": WITH_IDS},
+        {"PYRAFT_CLUSTER": WITH_IDS},
         {"PYRAFT_CLUSTER": "http://a:1/,http://b:1/"},
         {"PYRAFT_NODE_ID": "2", "PYRAFT_PEERS": WITH_IDS},
         {"PYRAFT_MEMBERS": LISTED},
@@ -68,23 +69,27 @@ def test_a_member_list_in_the_wrong_variable_is_refused_instead_of_running_a_sin
 
 
 @pytest.mark.parametrize(
-    ("given", "said"),
+    ("given", "text"),
     [
-        ({"ID": "2"}, ["PYRAFT_ID is not used; is PYRAFT_NODE meant?"]),
-        ({"DATADIR": "x"}, ["PYRAFT_DATADIR is not used; is PYRAFT_DATA_DIR meant?"]),
-        ({"OTHERS": LISTED}, ["PYRAFT_OTHERS is not used; is PYRAFT_FOUNDERS meant?"]),
-        ({"COLOUR": "red"}, ["PYRAFT_COLOUR is not used"]),
-        (
-            {"FOUNDERS": WITH_IDS, "NODE": "1", "PEERS": WITH_IDS},
-            ["PYRAFT_PEERS is not used; is PYRAFT_FOUNDERS meant?"],
-        ),
-        ({"ADDRESSES": LISTED, "COMPILE": "0", "SERVICE_HOST": "10.0.0.1", "PORT": "tcp://10.0.0.1:80"}, []),
+        ({"ID": "2"}, "PYRAFT_ID is not a setting; write PYRAFT_NODE, or unset it"),
+        ({"ACCEPT_JOINER": "no"}, "write PYRAFT_ACCEPT_JOINERS"),
+        ({"secret": "x"}, "write PYRAFT_SECRET"),
+        ({"COLOUR": "red", "PORT": "9021"}, "PYRAFT_COLOUR is not a setting; unset it. PYRAFT_PORT is not"),
+        ({"PEERS": "tcp://a:1"}, "write PYRAFT_FOUNDERS"),
+        ({"FOUNDERS": WITH_IDS, "NODE": "1", "REPLICAS": "3"}, "PYRAFT_REPLICAS is not a setting"),
     ],
 )
-def test_an_unused_pyraft_variable_logs_a_warning_with_the_likely_name(given, said, caplog):
-    with caplog.at_level(logging.WARNING):
+def test_an_unknown_variable_is_refused_with_the_likely_name(given, text):
+    with pytest.raises(SettingsError, match=text):
         read(**given)
-    assert caplog.messages == said
+
+
+def test_the_variables_of_other_programs_and_empty_ones_change_nothing(caplog):
+    of_tools = {"ADDRESSES": LISTED, "ADMIN": "a:1", "ADMIN_CA": "ca", "CREDENTIAL_FILE": "c", "STOP_EVENT": "e"}
+    of_builds = {"COMPILE": "0", "PGO": "1", "TESTS_ON": "uvloop", "TEST_SECONDS": "9", "WINDOWS_PYTHON": "3.12"}
+    of_kubernetes = {"SERVICE_HOST": "10.0.0.1", "PORT": "udp://10.0.0.1:80", "ADMIN_PORT_80_SCTP_ADDR": "10.0.0.1"}
+    assert read(**of_tools, **of_builds, **of_kubernetes, COLOUR="") == Settings()
+    assert not caplog.messages
 
 
 def start(settings):
@@ -155,9 +160,7 @@ def test_an_empty_founders_or_join_variable_is_refused_if_each_node_would_bootst
     [
         ({"FOUNDERS": ""}, ["PYRAFT_FOUNDERS"]),
         ({"JOIN": "", "NODE": "1", "ADVERTISE": "a.shop:1"}, ["PYRAFT_JOIN"]),
-        ({"FOUNDERS": LISTED, "ADVERTISE": "a.shop:1", "DATA_DIR": ""}, ["PYRAFT_DATA_DIR"]),
-        ({"NEW_CLUSTER": ""}, ["PYRAFT_NEW_CLUSTER"]),
-        ({"FOUNDERS": "", "JOIN": "a.shop:1", "NODE": "2", "ADVERTISE": "b.shop:1", "DATA_DIR": ""}, []),
+        ({"FOUNDERS": "", "JOIN": "a.shop:1", "NODE": "2", "ADVERTISE": "b.shop:1"}, []),
         ({"FOUNDERS": LISTED, "JOIN": "", "ADVERTISE": "a.shop:1"}, []),
     ],
 )
@@ -173,3 +176,87 @@ def test_a_node_with_existing_data_starts_with_a_warning_if_founders_is_empty(tm
     given = {"DATA_DIR": str(tmp_path), "LISTEN": "127.0.0.1:0", "ADVERTISE": "127.0.0.1:1"}
     assert start(read(**given)) == start(read(FOUNDERS="", **given)) == 1
     assert "PYRAFT_FOUNDERS is set but empty" in caplog.text
+
+
+@pytest.mark.parametrize("name", ["DATA_DIR", "NEW_CLUSTER"])
+@pytest.mark.parametrize("text", ["", " ", '""'])
+def test_an_empty_data_dir_or_new_cluster_variable_is_refused(name, text):
+    with pytest.raises(SettingsError, match=f"PYRAFT_{name} is set but empty"):
+        read(**{name: text})
+
+
+# -- settings in code, beside variables
+
+
+@pytest.fixture
+def start_beside(tmp_path, monkeypatch):
+    """Return a function that sets variables, and starts a node with the settings that `make` then returns."""
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "token").write_text("0123456789abcdef")
+
+    def start_with(variables, make):
+        for name, text in variables.items():
+            monkeypatch.setenv(f"PYRAFT_{name}", text)
+        return start(make(listen="127.0.0.1:0"))
+
+    return start_with
+
+
+@pytest.mark.parametrize(
+    "variables",
+    [
+        {"SECRET": Secret.generate()},
+        {"TLS_CERTIFICATE": "c", "TLS_KEY": "k", "TLS_AUTHORITY": "a"},
+        {"DATA_DIR": "volume", "NEW_CLUSTER": "no"},
+        {"FOUNDERS": WITH_IDS},
+        {"ADMIN_TOKEN_FILE": "token"},
+        {"INSECURE": "yes"},
+    ],
+    ids=" ".join,
+)
+def test_a_variable_that_settings_in_code_would_hide_is_refused(variables, start_beside, tmp_path):
+    with pytest.raises(SettingsError, match=r"would have no effect.*Settings\.from_env") as caught:
+        start_beside(variables, Settings)
+    assert set(re.findall(r"PYRAFT_(\w+)", str(caught.value))) == set(variables)
+    assert not (tmp_path / "pyraft-data").exists()
+
+
+@pytest.mark.parametrize("variables", [{"DATADIR": "volume"}, {"DATA_DIR": ""}, {"SECRET": ""}, {"NODE": "two"}])
+def test_a_faulty_variable_is_refused_beside_settings_in_code_too(variables, start_beside):
+    with pytest.raises(SettingsError, match=f"PYRAFT_{next(iter(variables))}"):
+        start_beside(variables, Settings)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("variables", "make"),
+    [
+        ({"NODE": "1", "NEW_CLUSTER": "yes", "JOIN": "", "LISTEN": "a:1", "ADDRESSES": "a:1"}, Settings),
+        ({"DATA_DIR": ""}, partial(Settings, data_dir="other")),
+        ({"ADMIN_TOKEN_FILE": "token"}, partial(Settings, admin_token_file="token")),
+        ({"ADMIN_TOKEN_FILE": "missing", "ADMIN_TOKEN": "0123456789abcdef"}, Settings.from_env),
+        ({"SECRET": Secret.generate(), "DATA_DIR": "volume"}, Settings.from_env),
+    ],
+)
+def test_settings_in_code_start_beside_variables_that_they_set_or_that_change_nothing(variables, make, start_beside):
+    assert start_beside(variables, make) == 1
+
+
+# -- ports beyond loopback
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "given",
+    [
+        {"LISTEN": "0.0.0.0:0", "ADVERTISE": "127.0.0.1:1"},
+        {"CLIENT_LISTEN": "0.0.0.0:0"},
+        {"ADMIN_LISTEN": "0.0.0.0:0", "ADMIN_TOKEN": "0123456789abcdef"},
+    ],
+    ids=lambda given: next(iter(given)),
+)
+def test_a_port_beyond_loopback_needs_the_secret_or_insecure(given, tmp_path):
+    given = {"LISTEN": "127.0.0.1:0", "DATA_DIR": str(tmp_path), **given}
+    with pytest.raises(SettingsError, match=r"PYRAFT_SECRET.*PYRAFT_INSECURE=yes"):
+        start(read(**given))
+    assert start(read(INSECURE="yes", **given)) == start(read(SECRET=Secret.generate(), **given)) == 1
