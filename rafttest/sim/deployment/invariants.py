@@ -33,6 +33,8 @@ LAWS: Final = {
     "of the application the replicas run or have run.",
     "T14": "Low disk space fails `status --check` within 15 s. All replicas of a healthy cluster are still ready, and "
     "serve writes.",
+    "T15": "A replica that a recovered member has refused serves no call that begins later, even after a restart, "
+    "until it is readmitted or recovered. Without faults, it says so within 15 s.",
 }
 
 
@@ -76,6 +78,8 @@ COVERAGE_POINTS: Final = {
     "lists below three": "one or two voters were left",
     "lists that differ": "a replica started with a list of its own",
     "recoveries": "`recover` has made one survivor the only member",
+    "lost replicas stopped": "replicas of the old cluster ran beside it, and did not serve",
+    "readmissions": "`readmit` has let such a replica serve again",
     "restores": "a new cluster began with a backup",
     "tokens given": "a caller held the lock",
     "checks red after mistakes": "the check failed on what a careless operator had left",

@@ -9,6 +9,8 @@ import pytest
 
 from pyraft.admin import health, problems, state, status
 from pyraft.host import Group, Host, NotServedError
+from pyraft.host.net.recovery_records import Marks
+from pyraft.host.runtime.recoveries import Recoveries
 from pyraft.host.snapshots.space import DiskSpace
 from pyraft.host.support import disk_space
 from pyraft.service.cluster.bootstrap import Template
@@ -140,6 +142,14 @@ def low_space_refuses_writes(patch):
     patch.setattr(Node, "_prepare_and_send", wary)
 
 
+def a_recovery_stops_nobody(patch):
+    patch.setattr(Recoveries, "note_recovery", lambda *_: None)
+
+
+def a_restart_forgets_a_recovery(patch):
+    patch.setattr(Marks, "__iter__", lambda _: iter(()))
+
+
 def only(*faults):
     return tuple(name for name in FAULTS if name not in faults)
 
@@ -147,6 +157,7 @@ def only(*faults):
 VOLUMES = only("pause", "cut", "empty", "return")
 DEPLOYS = ReplicasRun(1004, only("deploy"), 80)
 SMALL_DISKS = ReplicasRun(8, only("small-disk"), 30)
+FORKS = ReplicasRun(6, only("careless", "fork"), 60)
 BUGS = [
     ("T1", silence_counts_as_empty, ReplicasRun(11, only("name-missing", "empty"), 80)),
     ("T2", a_query_does_not_wait_for_the_leader, ReplicasRun(1, VOLUMES, 80)),
@@ -154,7 +165,7 @@ BUGS = [
     ("T4", a_learner_is_ready, ReplicasRun(1, VOLUMES, 80)),
     ("T5", a_returned_volume_awaits_its_successor, ReplicasRun(83, VOLUMES, 80)),
     ("T6", a_joiner_cannot_load_a_snapshot, ReplicasRun(1, VOLUMES, 80)),
-    ("T7", the_check_asks_only_whether_nodes_answer, ReplicasRun(6, only("careless", "fork"), 60)),
+    ("T7", the_check_asks_only_whether_nodes_answer, FORKS),
     ("T8", tokens_have_no_floor, ReplicasRun(20, only("careless", "copy"), 100)),
     ("T9", the_check_ignores_the_list, ReplicasRun(49, only("careless", "other-list"), 60)),
     ("T10", a_call_needs_every_member, ReplicasRun(1, only(), 5)),
@@ -165,6 +176,8 @@ BUGS = [
     ("T14", space_is_never_low, SMALL_DISKS),
     ("T14", low_space_fails_the_probe, SMALL_DISKS),
     ("T14", low_space_refuses_writes, SMALL_DISKS),
+    ("T15", a_recovery_stops_nobody, FORKS),
+    ("T15", a_restart_forgets_a_recovery, FORKS),
 ]
 
 
