@@ -16,7 +16,7 @@ from printed_code import define, function_in, load, part_of
 from record_kinds import array_like, by_name, named_tuple
 from service_steps import only_node
 
-from pyraft.service import Service, StoredValueError, Table
+from pyraft.service import KEEP, Service, StoredValueError, Table, copy_of
 from rafttest.service import run, start_cluster
 
 pytestmark = pytest.mark.slow
@@ -74,18 +74,18 @@ def test_record_that_lacks_a_field_changes_with_its_default():
     assert on_a_node(scenario) == [100, 120]
 
 
-@pytest.mark.parametrize("passes_ttl", [True, False])
-def test_repaired_record_expires_only_if_it_gets_a_ttl_again(passes_ttl):
+def test_repaired_record_expires_when_it_would_have():
     model, repair = load(printed_model()), part_of(code_of(MODELS, "validate.py"), ast.AsyncFunctionDef, "repair")
-    edits = [("if_revision=", "ttl=10, if_revision=")] * passes_ttl
 
     async def scenario(node):
         await node.kv.set("products/sample", {"name": "Sample", "cents": 0}, ttl=10)
-        await load(repair, *edits, app=node, Product=model.Product, products=model.products).repair("sample")
-        await asyncio.sleep(20)
-        return await node.kv.get("products/sample")
+        await asyncio.sleep(6)
+        await load(repair, app=node, Product=model.Product, products=model.products, KEEP=KEEP).repair("sample")
+        repaired = await node.kv.get("products/sample")
+        await asyncio.sleep(6)
+        return repaired["cents"], await node.kv.get("products/sample")
 
-    assert (on_a_node(scenario) is None) == passes_ttl
+    assert on_a_node(scenario) == (1, None)
 
 
 @pytest.mark.parametrize(("is_shared", "expected"), [(False, 1), (True, 2)])
@@ -111,7 +111,7 @@ def test_default_that_two_reads_share_carries_the_changes_of_one_record_into_ano
 
 def printed_repair(app):
     program = code_of(MODELS, "validate.py")
-    names = {"app": app, "__name__": __name__}
+    names = {"app": app, "KEEP": KEEP, "__name__": __name__}
     exec(printed_model() + program[program.index("async def repair") : program.index("async def main")], names)
     return names["repair"]
 
@@ -139,7 +139,7 @@ def test_printed_repair_changes_nothing_but_an_invalid_price(stored, repaired):
 
 
 def products_with(*fields):
-    return Table("products/", make_dataclass("Product", [(name, str | None, None) for name in fields]), strict=True)
+    return Table("products/", make_dataclass("Product", [(name, str | None, None) for name in fields]))
 
 
 def printed_backfill(*, tests_for_none):
@@ -148,7 +148,7 @@ def printed_backfill(*, tests_for_none):
     if not tests_for_none:
         [test] = (node for node in ast.walk(function) if isinstance(node, ast.If))
         test.test = ast.Constant(True)
-    return define(function, products=products_with("title", "slug"), PAGE_SIZE=100)
+    return define(function, products=products_with("title", "slug"), PAGE_SIZE=100, KEEP=KEEP)
 
 
 def test_repeated_backfill_keeps_a_value_that_is_set():
@@ -217,7 +217,7 @@ class PricedWithNote(Priced):
 
 @pytest.mark.parametrize(("model", "cents"), [(PricedWithNote, 100), (Priced, None)], ids=["newest", "older"])
 def test_backfill_stores_a_default_only_with_the_newest_model(model, cents):
-    table = Table("shop/", model, removed=["unused"], strict=True)
+    table = Table("shop/", model, removed=["unused"])
 
     async def backfill(tx):
         product = await tx.get(table, "tea")
@@ -244,7 +244,7 @@ def test_change_from_int_to_float_counts_every_sale_only_under_its_conditions(sa
     """A sale is the step whose version makes it, and an amount."""
     old, new = ("units", int, 0), ("kilos", float | None, None)
     fields = {0: [old], 1: [old, new], 3: [old, new], 4: [new]}
-    tables = {step: Table("sold/", make_dataclass("Sold", some), strict=True) for step, some in fields.items()}
+    tables = {step: Table("sold/", make_dataclass("Sold", some)) for step, some in fields.items()}
 
     async def sell(tx, step, amount):
         record = await tx.get(tables[step], "tea", default=tables[step].type())
@@ -261,10 +261,10 @@ def test_change_from_int_to_float_counts_every_sale_only_under_its_conditions(sa
     assert (on_a_node(scenario) == sum(sale[1] for sale in sales if sale != "backfill")) == is_counted
 
 
-def test_version_that_can_read_a_widened_field_still_rounds_it_when_it_writes_the_record():
+def test_version_that_can_read_a_widened_field_does_not_round_it_when_it_changes_another():
     pydantic = pytest.importorskip("pydantic")
     old, new = (
-        Table("accounts/", pydantic.create_model("Account", balance=(kind, ...), visits=(int, 0)), strict=True)
+        Table("accounts/", pydantic.create_model("Account", balance=(kind, ...), visits=(int, 0)))
         for kind in (float, Decimal)
     )
 
@@ -279,7 +279,7 @@ def test_version_that_can_read_a_widened_field_still_rounds_it_when_it_writes_th
         await node.transact(visit)
         return (await node.table(new).get("ada")).balance
 
-    assert run(main()) == 1
+    assert run(main()) == Decimal("1.000000000000000001")
 
 
 @pytest.mark.parametrize(
@@ -291,7 +291,7 @@ def test_set_that_becomes_a_list_keeps_repeated_items_only_if_its_field_is_repla
     """A writer is the step whose version adds a stop. The first version without a set repeats stop 0."""
     old, new = ("stops", set[int] | None, None), ("route", list[int] | None, None)
     fields = {0: [old], 1: [old, new], 3: [old, new], 4: [new], "list": [("stops", list[int] | None, None)]}
-    tables = {step: Table("tours/", make_dataclass("Tour", some), strict=True) for step, some in fields.items()}
+    tables = {step: Table("tours/", make_dataclass("Tour", some)) for step, some in fields.items()}
 
     async def add(tx, step, stops):
         tour = await tx.get(tables[step], "tea", default=tables[step].type())
@@ -329,7 +329,7 @@ def test_set_that_becomes_a_list_keeps_repeated_items_only_if_its_field_is_repla
     ],
 )
 def test_both_versions_read_the_price_only_if_a_field_is_added_or_removed_as_allowed(kind, fields, outcome):
-    old, new = (Table("lines/", kind(names), strict=True) for names in ("sold cents", fields))
+    old, new = (Table("lines/", kind(names)) for names in ("sold cents", fields))
 
     async def main():
         node = await only_node()
@@ -351,14 +351,12 @@ def array_like_struct(name, fields):
 @pytest.mark.parametrize("kind", [NamedTuple, array_like_struct], ids=["NamedTuple", "array_like"])
 def test_record_without_names_keeps_its_price_only_if_its_class_keeps_an_unused_field(kind):
     def rewritten(*names):
-        table = Table("shop/", kind("Price", [(name, int) for name in names]), strict=True)
+        table = Table("shop/", kind("Price", [(name, int) for name in names]))
 
         async def rewrite(tx):
-            price = await tx.get(table, "tea")
-            tx.delete(table, "tea")
-            tx.set(table, "tea", price)
+            tx.set(table, "tea", await tx.get(table, "tea"))
 
-        return dict(zip(names, stored_after(rewrite, [99, 250]), strict=True))
+        return dict(zip(names, stored_after(rewrite, [99, 250]), strict=False))
 
     assert rewritten("unused", "cents")["cents"] == 250
     if kind is NamedTuple:
@@ -383,9 +381,12 @@ def test_field_that_another_running_version_uses_survives_only_if_its_removal_wa
 
     async def sell(tx):
         product = await tx.get(ours, "tea")
+        changed = Product(product.sold + 1)
         if advice == "delete first":
             tx.delete(ours, "tea")
-        tx.set(ours, "tea", Product(product.sold + 1))
+        else:
+            copy_of(product, changed)
+        tx.set(ours, "tea", changed)
 
     async def main():
         node = await only_node()
@@ -401,8 +402,8 @@ class Line(Struct):
 
 
 @pytest.mark.parametrize("is_all_new", [True, False], ids=["a new value", "a list with an item that was read"])
-def test_delete_before_set_drops_the_unknown_fields_of_every_item(is_all_new):
-    table = Table("shop/", list[Line], strict=True)
+def test_delete_before_set_drops_the_unknown_fields_except_those_of_an_item_that_was_read(is_all_new):
+    table = Table("shop/", list[Line])
 
     async def renew(tx):
         others = [] if is_all_new else (await tx.get(table, "tea"))[1:]
@@ -410,7 +411,7 @@ def test_delete_before_set_drops_the_unknown_fields_of_every_item(is_all_new):
         tx.set(table, "tea", [Line("green"), *others])
 
     stored = stored_after(renew, [{"item": "green", "note": "stale"}, {"item": "black", "note": "needed"}])
-    assert stored == [{"item": "green"}] + ([] if is_all_new else [{"item": "black"}])
+    assert stored == [{"item": "green"}] + ([] if is_all_new else [{"item": "black", "note": "needed"}])
 
 
 class Order(Struct):
@@ -419,7 +420,7 @@ class Order(Struct):
 
 @pytest.mark.parametrize(("removed", "note"), [([], "needed"), (["note"], None)], ids=["wait", "name it"])
 def test_nested_field_of_a_newer_version_survives_only_if_its_name_is_not_removed(removed, note):
-    table = Table("shop/", Order, removed=removed, strict=True)
+    table = Table("shop/", Order, removed=removed)
 
     async def rewrite(tx):
         tx.set(table, "tea", await tx.get(table, "tea"))
@@ -436,7 +437,7 @@ def test_field_that_one_model_of_a_union_needs_survives_only_while_the_models_ke
         pydantic.create_model(kind, __config__={"extra": "forbid"}, kind=(Literal[kind], ...), **fields)
         for kind in ("sale", "refund")
     )
-    table = Table("shop/", sale | refund, removed=[] if is_kept else ["note"], strict=True)
+    table = Table("shop/", sale | refund, removed=[] if is_kept else ["note"])
 
     async def rewrite(tx):
         tx.set(table, "tea", await tx.get(table, "tea"))

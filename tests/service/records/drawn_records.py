@@ -12,6 +12,8 @@ import pydantic
 from pydantic.alias_generators import to_camel
 from typing_extensions import TypedDict  # pydantic refuses that of `typing` before Python 3.12
 
+from pyraft.service import copy_of
+
 OLD, NEW = "old", "new"
 KINDS = {
     "msgspec": ("dataclass", "struct", "struct", "array", "typed_dict", "named_tuple"),
@@ -272,6 +274,17 @@ class Classes:
                     values[one.name] = [self.in_form(one.inner, item, form) for item in values[one.name]]
             return self.build(shape, values)
         return {"read": lambda same: same, "copy": copy.copy, "deepcopy": copy.deepcopy}[form](record)
+
+    def state_copy(self, shape, original, copied, changed=None, items=None):
+        """Call `copy_of` for a record and all records in it. The field `changed` has got `items`."""
+        for one in shape.known(self.version):
+            if one.inner:
+                before = items if one is changed else self.get(shape, original, one)
+                if one.container not in ORDERED:
+                    before = sorted(before, key=lambda item, one=one: self._id(one.inner, item))
+                for pair in zip(before, self.get(shape, copied, one), strict=True):
+                    self.state_copy(one.inner, *pair)
+        copy_of(original, copied)
 
     def _id(self, shape, record):
         return self.get(shape, record, shape.fields[0])

@@ -47,6 +47,9 @@ class Dicts:
     def in_form(self, shape, record, form):
         return record
 
+    def state_copy(self, *_):
+        pass
+
 
 def view(objects, shape, record):
     """Return what a version sees of a record, as plain dicts."""
@@ -71,16 +74,6 @@ def has_unknown(shape, record, version):
     )
 
 
-def has_twins(shape, records, version):
-    """Return True if two different records look the same to a version, so that only their objects tell them apart."""
-    seen = {}
-    for record in records:
-        for kind, part in within(shape, record):
-            if kind in shape.shared_shapes() and seen.setdefault(repr(view(Dicts(version), kind, part)), part) != part:
-                return True
-    return False
-
-
 class Oracle:
     """Takes the place of a transaction, and collects what must be stored after it."""
 
@@ -97,21 +90,8 @@ class Oracle:
             for one in shape.known(self._version):  # a program stores its defaults, too
                 part.setdefault(one.name, [] if one.inner else 0)
 
-    def overwrite(self, key, record):
-        self.set(key, _merged(self._shape, self.records[key], record) if key in self.records else record)
-
     def delete(self, key):
         self.records.pop(key, None)
-
-
-def _merged(shape, stored, fresh):
-    """A fresh record keeps the unknown fields of the one in its place. A new item of a list or set has no place."""
-    merged = stored | fresh
-    for one in shape.nested():
-        if one.container in (*SINGLE, "dict_by_place"):
-            pairs = list(zip(stored[one.name], fresh[one.name], strict=False))
-            merged[one.name] = [_merged(one.inner, *pair) for pair in pairs] + fresh[one.name][len(pairs) :]
-    return merged
 
 
 @dataclass
@@ -123,6 +103,8 @@ class Step:
     other: tuple
     number: int
     seed: int
+    is_stated: bool
+    """True if the program calls `copy_of` for each copy, and `tx.delete` before it overwrites a record."""
 
 
 class Run:
@@ -132,8 +114,6 @@ class Run:
         self.step, self.shape, self.objects, self.tx = step, shape, objects, tx
         self.random = Random(step.seed)
         self.numbers = count(FIRST_NUMBER * (step.number + 1))
-        self.is_certain = True
-        """False if a table may be unable to tell which record is which, and so may refuse."""
 
     async def perform(self):
         await getattr(self, self.step.operation)()
@@ -148,7 +128,6 @@ class Run:
         record = await self._read(self.step.key)
         need(await self.tx.get(self.step.other) is None)
         need(all(self.step.version in one.versions for one in self._all_fields()))
-        self.is_certain = False
         self.tx.set(self.step.other, self._with_own_fields(self.shape, record))
 
     async def rewrite(self):
@@ -157,9 +136,9 @@ class Run:
 
     async def replace(self):
         """Write a fresh object without a read."""
-        containers = {one.container for shape in self.shape.shared_shapes() for one in shape.nested()}
-        self.is_certain = containers <= set(SINGLE)
-        self.tx.overwrite(self.step.key, self._new(self.shape))
+        if self.step.is_stated:
+            self.tx.delete(self.step.key)
+        self.tx.set(self.step.key, self._new(self.shape))
 
     async def delete(self):
         await self._read(self.step.key)
@@ -175,7 +154,6 @@ class Run:
         record = self._in_form(await self._read(self.step.key))
         need(await self.tx.get(self.step.other) is None)
         if self.random.random() < 0.5:
-            self.is_certain = self.step.form != "fresh"  # a changed fresh object is no copy
             record = self._changed(self.shape, record)
         if self.random.random() < 0.5:
             self.tx.delete(self.step.key)
@@ -186,7 +164,6 @@ class Run:
 
     async def move_over(self):
         """Move a record to a key that may have another one."""
-        self.is_certain = self.step.form == "read"
         self.tx.set(self.step.other, self._in_form(await self._read(self.step.key)))
         self.tx.delete(self.step.key)
 
@@ -201,7 +178,6 @@ class Run:
         self.tx.set(self.step.other, self._changed_in_place(await self._read(self.step.key)))
 
     async def swap(self):
-        self.is_certain = self.step.form == "read"
         first, second = await self._read(self.step.key), await self._read(self.step.other)
         self.tx.set(self.step.key, self._changed_in_place(self._in_form(second)))
         self.tx.set(self.step.other, self._in_form(first))
@@ -211,7 +187,6 @@ class Run:
     async def change_item(self):
         def change(one, items):
             place = self.random.randrange(len(items))
-            self._note_copy(one)
             items[place] = self._changed(one.inner, items[place])
 
         await self._edit(self.step.key, self._draw_path(), change)
@@ -221,7 +196,6 @@ class Run:
             need(len(items) > 1)
             items.append(items.pop(0))
 
-        self.is_certain = self._keeps_nested_objects()
         await self._edit(self.step.key, self._draw_path(ORDERED), rotate)
 
     async def add_item(self):
@@ -229,18 +203,15 @@ class Run:
             items.insert(self.random.randrange(len(items) + 1), self._new(one.inner))
 
         path = self._draw_path((*ORDERED, "set", "dict_by_id"))
-        self.is_certain = path[-1].container != "dict_by_place"  # there, the new item takes the name of another
         await self._edit(self.step.key, path, add)
 
     async def remove_item(self):
         path = self._draw_path((*ORDERED, "set", "dict_by_id", "optional"))
-        self.is_certain = self._keeps_nested_objects() or path[-1].container != "dict_by_place"
         await self._edit(self.step.key, path, lambda one, items: items.pop(self.random.randrange(len(items))))
 
     async def swap_items(self):
         """Exchange two nested records between the records of two keys."""
         path, taken = self._draw_path(), []
-        self.is_certain = self._keeps_nested_objects()
         first = self._in_form(await self._read(self.step.key))
         second = self._in_form(await self._read(self.step.other))
         for record in (first, second):
@@ -260,7 +231,6 @@ class Run:
     async def move_item(self):
         """Take a nested record from the record of one key, and add it to that of another."""
         path, taken = self._draw_path(("list", "tuple", "set", "dict_by_id")), []
-        self.is_certain = self._keeps_nested_objects()
 
         def add(one, items):
             self._need_other_id(one, items, taken[0])
@@ -277,7 +247,10 @@ class Run:
         return record
 
     def _in_form(self, record):
-        return self.objects.in_form(self.shape, record, self.step.form)
+        result = self.objects.in_form(self.shape, record, self.step.form)
+        if self.step.is_stated:
+            self.objects.state_copy(self.shape, record, result)
+        return result
 
     def _all_fields(self):
         return [one for shape in self.shape.shared_shapes() for one in shape.fields]
@@ -302,29 +275,20 @@ class Run:
         return self.objects.build(shape, values)
 
     def _put(self, shape, record, one, value):
-        return self.objects.put(shape, record, one, value, in_place=self.step.form != "copy")
+        result = self.objects.put(shape, record, one, value, in_place=self.step.form != "copy")
+        if self.step.is_stated:
+            self.objects.state_copy(shape, record, result, one, value)
+        return result
 
     def _changed(self, shape, record):
         numbers = [one for one in shape.known(self.step.version)[1:] if one.inner is None]
         return self._put(shape, record, self.random.choice(numbers), next(self.numbers))
 
     def _changed_in_place(self, record):
-        """A changed copy under another key could be any record, so only the object that was read is changed."""
-        if self.step.form == "read" and self.shape.is_mutable and self.random.random() < 0.5:
+        """A copy whose original stays is like a new record, so a program that states nothing makes none."""
+        if (self.step.is_stated or self.shape.is_mutable) and self.random.random() < 0.5:
             return self._changed(self.shape, record)
         return record
-
-    def _keeps_nested_objects(self):
-        """`replace` validates a dataclass of pydantic again, which copies the dicts and tuples in it."""
-        kinds = {shape.kind for shape in self.shape.shared_shapes()}
-        is_validated = "pydantic_dataclass" in kinds and kinds & {"typed_dict", "named_tuple"}
-        return self.step.form in ("read", "copy") and not is_validated
-
-    def _note_copy(self, one):
-        """A changed copy of an item of a list or set could as well be a new item."""
-        is_same_object = self.step.form == "read" and one.inner.is_mutable
-        if one.container in ("list", "tuple", "set") and not is_same_object:
-            self.is_certain = False
 
     def _need_other_id(self, one, items, item):
         ids = [self.objects.get(one.inner, record, one.inner.fields[0]) for record in (item, *items)]
@@ -345,7 +309,6 @@ class Run:
         items = self.objects.get(shape, record, one)
         need(items)
         if rest:
-            self._note_copy(one)
             items[0] = self._edited(one.inner, items[0], rest, change)
         else:
             change(one, items)
@@ -372,5 +335,3 @@ OPERATIONS = {
     "move_item": FORMS,
 }
 """Each operation, and the forms of the object that it writes."""
-MOVE_BETWEEN_PLACES = ("move_over", "swap", "reorder_items", "add_item", "remove_item", "swap_items", "move_item")
-"""With copies of twins, these write the same as another operation that must have another result."""

@@ -10,7 +10,7 @@ from fastapi.responses import JSONResponse
 from pydantic import BaseModel, ConfigDict
 from pydantic.alias_generators import to_camel
 
-from pyraft.service import ContentionError, NotServedError, Service, Table
+from pyraft.service import ContentionError, NotServedError, Service, Table, copy_of
 
 VERSION = int(os.environ["ORDER_DESK_VERSION"])
 
@@ -87,7 +87,7 @@ async def update(tx, request, shelf, id):
     tx.set(SHELVES[shelf], id, order)
     before = await tx.get(totals, "all", Totals())
     counts = {name: getattr(before, name) + 1 for name in Totals.model_fields}
-    tx.set(totals, "all", Totals(**counts))
+    tx.set(totals, "all", copy_of(before, Totals(**counts)))
 
 
 async def move(tx, request, shelf, id):

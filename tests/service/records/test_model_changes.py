@@ -1,4 +1,4 @@
-"""Removed fields, strict tables, migrations and second reads, for each kind of record class."""
+"""Removed fields, copies, migrations and second reads, for each kind of record class."""
 
 from copy import copy
 from dataclasses import dataclass, make_dataclass
@@ -9,7 +9,7 @@ import pytest
 from test_unknown_fields import ANN, BOB, JAM, TEA, Order, outcome
 from typing_extensions import TypedDict
 
-from pyraft.service import Table, UnknownFieldsError
+from pyraft.service import Table, UnknownFieldsError, copy_of
 
 attrs = pytest.importorskip("attrs")
 pydantic = pytest.importorskip("pydantic")
@@ -60,10 +60,9 @@ def put(record, **values):
         (Order, "removed", [""], ValueError),
         (int, "removed", ["fax"], ValueError),
         (KINDS["struct"](fax=str), "removed", ["fax"], ValueError),
-        (Order, "strict", "no", TypeError),
     ],
 )
-def test_table_refuses_invalid_values_for_removed_and_strict(kind, keyword, value, error):
+def test_table_refuses_invalid_values_for_removed(kind, keyword, value, error):
     with pytest.raises(error, match=keyword):
         Table("t/", kind, **{keyword: value})
 
@@ -98,115 +97,101 @@ def test_rewriting_a_record_with_an_unknown_field_stores_defaults_only_if_that_f
     assert outcome(backfill, {"a": {"fax": ""}}) == {"a": expected}
 
 
-@pytest.mark.parametrize(("strict", "stored"), [(False, {"plan": "free"}), (True, {})])
-def test_only_a_non_strict_table_stores_default_values_of_an_attrs_record_that_has_unknown_fields(strict, stored):
-    @attrs.define
-    class User:
-        plan: str = "free"
-
-    table = Table("t/", User, strict=strict)
-
-    async def backfill(tx):
-        user = await tx.get(table, "a")
-        user.plan = "free"
-        tx.set(table, "a", user)
-
-    assert outcome(backfill, {"a": {"fax": ""}}) == {"a": {"fax": ""} | stored}
-
-
 @each_kind
-@pytest.mark.parametrize("strict", [True, False])
-def test_moving_a_copied_record_with_unknown_fields_raises_in_a_strict_table_and_otherwise_warns_once(
-    define, strict, caplog
-):
-    table = Table("t/", define(item=str, count=int), strict=strict)
+@pytest.mark.parametrize("statement", [None, "copy_of", "delete"])
+def test_a_moved_copy_of_a_record_with_unknown_fields_is_refused_unless_the_program_says_what_it_is(define, statement):
+    table = Table("t/", define(item=str, count=int))
 
     async def move_copies(tx):
         for key, line in (await tx.items(table)).items():
             tx.delete(table, key)
-            tx.set(table, key.upper(), copy(line))
+            if statement == "delete":
+                tx.delete(table, key.upper())
+            tx.set(table, key.upper(), copy_of(line, copy(line)) if statement == "copy_of" else copy(line))
 
     result = outcome(move_copies, {"a": TEA, "b": JAM})
-    if define is KINDS["attrs"] and not strict:
-        assert [set(line) for line in result.values()] == [{"item", "count"}] * 2
-        assert caplog.text.count("may lose") == 1
-        return
-    assert "removed=" in str(result) if strict else result == {"A": TEA, "B": JAM}
-    assert caplog.text.count("resembles") == (0 if strict else 1)
-
-
-@pytest.mark.parametrize("outer", ["attrs", "dataclass"])
-@pytest.mark.parametrize("strict", [True, False])
-def test_writing_an_attrs_copy_that_loses_unknown_fields_raises_in_a_strict_table_and_otherwise_warns(
-    outer, strict, caplog
-):
-    order = KINDS[outer](lines=list[KINDS["attrs"](item=str, count=int)])
-    table = Table("t/", order, strict=strict)
-
-    async def change(tx):
-        tea, jam = (await tx.get(table, "a")).lines
-        tx.set(table, "a", order(lines=[attrs.evolve(tea, item="oil"), jam]))
-
-    result = outcome(change, {"a": {"lines": [TEA, JAM], "fax": 1}})
-    if strict:
-        assert type(result) is UnknownFieldsError
+    if statement is None:
+        assert all(way in str(result) for way in ("'note'", "copy_of", "tx.delete", "removed="))
+    elif statement == "copy_of":
+        assert result == {"A": TEA, "B": JAM}
     else:
-        assert result == {"a": {"lines": [{"item": "oil", "count": TEA["count"]}, JAM], "fax": 1}}
-        assert caplog.text.count("may lose") == 1
+        assert result == {"A": {"item": "tea", "count": 1}, "B": {"item": "jam", "count": 2}}
 
 
-def test_writing_an_attrs_object_replaces_a_stored_record_that_its_class_cannot_decode():
-    user = KINDS["attrs"](id=int, name=str)
+@each_kind
+@pytest.mark.parametrize("is_read", [True, False])
+def test_a_new_object_never_inherits_the_unknown_fields_of_the_record_that_it_overwrites(define, is_read):
+    table = Table("t/", define(item=str, count=int))
 
     async def write(tx):
-        tx.set(Table("t/", user), "a", user(id=1, name="Ada"))
+        if is_read:
+            await tx.get(table, "a")
+        tx.set(table, "a", table.type(item="tea", count=1))
 
-    assert outcome(write, {"a": {"id": 1, "title": "Ada"}}) == {"a": {"id": 1, "name": "Ada"}}
+    assert outcome(write, {"a": TEA}).fields == ("note",)
 
 
-def test_a_strict_table_accepts_a_copied_record_after_its_target_key_is_deleted_or_set_to_the_original():
-    table = Table("t/", Order, strict=True)
+@each_kind
+def test_a_stated_copy_keeps_unknown_fields_outside_a_transaction(define):
+    line = define(item=str, count=int)
+
+    async def calls_update(node):
+        table = node.table(Table("t/", line))
+        for _ in range(3):  # From the second read of a layout on, the comparison is deferred.
+            old = await table.get("a")
+            await table.set("a", copy_of(old, line(item="tea", count=get(old, "count") + 1)))
+
+    assert outcome(calls_update, {"a": TEA}) == {"a": TEA | {"count": 4}}
+
+
+def test_a_copy_keeps_unknown_fields_if_it_overwrites_its_unchanged_original_in_the_same_transaction():
+    table = Table("t/", Order)
 
     async def move_copies(tx):
-        both = await tx.items(table)
-        tx.set(table, "A", both["a"])
-        tx.delete(table, "B")
-        for key, value in both.items():
+        for key, value in (await tx.items(table)).items():
             tx.delete(table, key)
+            tx.set(table, key.upper(), value)
             tx.set(table, key.upper(), copy(value))
 
-    assert outcome(move_copies) == {"A": ANN, "B": {name: BOB[name] for name in BOB.keys() - {"address"}}}
+    assert outcome(move_copies) == {"A": ANN, "B": BOB}
 
 
 @each_kind
 @pytest.mark.parametrize("in_a_list", [True, False])
-@pytest.mark.parametrize("read_key", ["a", "b"])
-def test_rewriting_a_record_as_a_new_class_keeps_unknown_fields_if_read_first_and_otherwise_raises(
-    define, read_key, in_a_list
-):
+@pytest.mark.parametrize("is_stated", [True, False])
+@pytest.mark.parametrize("more", [{}, {"age": 36}])
+def test_converting_a_record_that_has_unknown_fields_to_a_new_class_needs_copy_of(define, more, is_stated, in_a_list):
     old, new = define(id=int, name=str), define(id=int, first=str)
 
     def wrap(record):
         return [record] if in_a_list else record
 
     async def migrate(tx):
-        await tx.get(Table("t/", list[old] if in_a_list else old), read_key)
-        tx.set(
-            Table("t/", list[new] if in_a_list else new, strict=define is KINDS["attrs"]),
-            "a",
-            wrap(new(id=1, first="Ada")),
-        )
+        before, after = await tx.get(Table("t/", list[old] if in_a_list else old), "a"), new(id=1, first="Ada")
+        if is_stated:
+            copy_of(before[0] if in_a_list else before, after)
+        tx.set(Table("t/", list[new] if in_a_list else new), "a", wrap(after))
 
-    result = outcome(migrate, dict.fromkeys("ab", wrap({"id": 1, "name": "Ada L", "age": 36})))
-    if read_key == "a":
-        assert result["a"] == wrap({"id": 1, "first": "Ada", "age": 36})
-    else:
+    result = outcome(migrate, {"a": wrap({"id": 1, "name": "Ada L"} | more)})
+    if more and not is_stated:
         assert type(result) is UnknownFieldsError
+    else:
+        assert result == {"a": wrap({"id": 1, "first": "Ada"} | more)}
+
+
+@each_kind
+def test_overwriting_a_record_that_the_class_cannot_read_is_refused_if_no_other_class_has_read_it(define):
+    table = Table("t/", define(id=int, first=str))
+
+    async def write(tx):
+        tx.set(table, "a", table.type(id=1, first="Ada"))
+
+    assert outcome(write, {"a": {"id": 1, "name": "Ada L"}}).fields == ("name",)
 
 
 @each_kind
 def test_list_items_keep_unknown_fields_when_a_transaction_writes_then_mutates_and_rereads_their_record(define):
-    table = Table("t/", define(lines=list[define(item=str, count=int)]), strict=True)
+    table = Table("t/", define(lines=list[define(item=str, count=int)]))
 
     async def change_each(tx):
         for key in "aabb":

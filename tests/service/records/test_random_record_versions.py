@@ -7,7 +7,6 @@ a typed error is raised and nothing is committed.
 import asyncio
 from collections import Counter
 from contextlib import suppress
-from dataclasses import replace
 from random import Random
 
 import pytest
@@ -18,16 +17,13 @@ from drawn_records import NEW, OLD, Classes, describe, draw_application
 from drawn_steps import (
     FIRST_NUMBER,
     KEYS,
-    MOVE_BETWEEN_PLACES,
     OPERATIONS,
     Dicts,
     NotApplicableError,
     Oracle,
     Run,
     Step,
-    has_twins,
     has_unknown,
-    need,
     view,
 )
 
@@ -48,9 +44,6 @@ class InTransaction:
 
     def set(self, key, record):
         self._tx.set(self._tables[key[0]], key[1], record)
-
-    def overwrite(self, key, record):
-        self.set(key, record)
 
     def delete(self, key):
         self._tx.delete(self._tables[key[0]], key[1])
@@ -106,7 +99,7 @@ class Application:
         self.shape = draw_application(self.random)
         self.classes = {version: Classes(self.shape, version) for version in (OLD, NEW)}
         keywords = Random(f"keywords {seed}")
-        self.keywords = {"strict": keywords.random() < 0.3, "removed": ["fax"] if keywords.random() < 0.3 else []}
+        self.keywords = {"removed": ["fax"] if keywords.random() < 0.3 else []}
         self.planted = {}
         self.tables = {
             version: {name: Table(f"{seed}/{name}/", classes.top, **self.keywords) for name in ("open", "done")}
@@ -147,26 +140,17 @@ class Application:
         while True:
             operation = "create" if len(self.records) < 2 else self.random.choice(list(OPERATIONS))
             form, version = self.random.choice(OPERATIONS[operation]), self.random.choice((OLD, NEW))
-            step = Step(operation, form, version, *self.random.sample(KEYS, 2), number, self.random.getrandbits(32))
-            if self._has_two_meanings(step):
-                step = replace(step, form="read")
+            keys, seed = self.random.sample(KEYS, 2), self.random.getrandbits(32)
+            step = Step(operation, form, version, *keys, number, seed, is_stated=self.random.random() < 0.6)
             with suppress(NotApplicableError):
                 await self._expect(step, self.records)
                 return step
 
-    def _has_two_meanings(self, step):
-        moves_copies = step.operation in MOVE_BETWEEN_PLACES and step.form != "read"
-        return moves_copies and has_twins(self.shape, touched(step, self.records), step.version)
-
     async def _expect(self, step, records):
-        """Return the records after a step, and whether a table can be certain of them."""
+        """Return the records after a step."""
         oracle = Oracle(self.shape, step.version, records)
-        expected = Run(step, self.shape, Dicts(step.version), oracle)
-        await expected.perform()
-        is_certain = expected.is_certain
-        if step.form != "read" or not self.shape.is_mutable:
-            is_certain = is_certain and not has_twins(self.shape, touched(step, records), step.version)
-        return oracle.records, is_certain
+        await Run(step, self.shape, Dicts(step.version), oracle).perform()
+        return oracle.records
 
     async def _take_both(self, first, second):
         """Let the second step commit between the first one's function and its commit."""
@@ -198,7 +182,6 @@ class Application:
         async def function(tx):
             nonlocal seen
             seen = self.records
-            need(not self._has_two_meanings(step))
             await Run(step, self.shape, classes, InTransaction(tx, tables)).perform()
             if pause:
                 await pause()
@@ -223,20 +206,13 @@ class Application:
         if self._meets_unknown(step, self.records) and not self.may_be_unreadable:
             self.outcomes[step.operation, "refused" if refusal else "done"] += 1
         if refusal is None:
-            self.records, _ = await self._expect(step, self.records)
+            self.records = await self._expect(step, self.records)
         elif not self.may_be_unreadable:
             assert isinstance(refusal, UnknownFieldsError), "a record that fits is unreadable"
             states = [records for records in (seen, self.records) if self._meets_unknown(step, records)]
             assert states, "refused, though no record has an unknown field"
             writes_copies = step.form != "read" or not all(one.is_mutable for one in self.shape.shared_shapes())
-            if self.keywords["strict"] and writes_copies and "strict" in refusal.problem:
-                return
-            for records in states:
-                with suppress(NotApplicableError):
-                    _, is_certain = await self._expect(step, records)
-                    if not is_certain:
-                        return
-            raise AssertionError("refused, though it is certain where the fields belong")
+            assert writes_copies and not step.is_stated, "refused, though it is certain where the fields belong"
 
     def _meets_unknown(self, step, records):
         return any(has_unknown(self.shape, record, step.version) for record in touched(step, records))

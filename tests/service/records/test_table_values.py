@@ -16,7 +16,7 @@ import msgspec
 import pytest
 from msgspec.msgpack import decode, encode
 
-from pyraft.service import StoredValueError, Table
+from pyraft.service import StoredValueError, Table, UnknownFieldsError
 from pyraft.service.records.codec import Codec
 from pyraft.service.records.tracking import Records
 
@@ -200,42 +200,36 @@ def point(x, **more):
 @pytest.mark.parametrize(
     ("kind", "stored", "value", "expected"),
     [
-        (Point, point(1, z=3), Point(2), point(2, z=3)),
+        (Point, point(1, z=3), Point(2), UnknownFieldsError),
         (Point | None, point(1, z=3), None, None),
-        (Point, point("misfit", z=3), Point(2), point(2, z=3)),
+        (Point, point("misfit", z=3), Point(2), UnknownFieldsError),
         (Point, "misfit", Point(2), point(2)),
-        (Tag, {"name": "a", "z": 3}, Tag(name="b"), {"name": "b", "z": 3}),
-        (Named, {"name": "a", "z": 3}, {"name": "b"}, {"name": "b", "z": 3}),
-        (Cat, {"type": "Cat", "livesLeft": 1, "z": 3}, Cat(), {"type": "Cat", "z": 3}),
-        (Cat | Dog, {"type": "Cat", "z": 3}, Dog(), {"type": "Dog", "name": ""}),
-        (Row, [1, 3], Row(2), [2, 3]),
-        (Renamed, {"old": 1, "z": 3}, Renamed(new=2), {"old": 2, "z": 3}),
+        (Tag, {"name": "a", "z": 3}, Tag(name="b"), UnknownFieldsError),
+        (Named, {"name": "a", "z": 3}, {"name": "b"}, UnknownFieldsError),
+        (Cat, {"type": "Cat", "livesLeft": 1, "z": 3}, Cat(), UnknownFieldsError),
+        (Cat, {"type": "Cat", "livesLeft": 1}, Cat(), {"type": "Cat"}),
+        (Cat | Dog, {"type": "Cat", "z": 3}, Dog(), UnknownFieldsError),
+        (Cat | Dog, {"type": "Cat"}, Dog(), {"type": "Dog", "name": ""}),
+        (Row, [1, 3], Row(2), UnknownFieldsError),
+        (Renamed, {"old": 1, "z": 3}, Renamed(new=2), UnknownFieldsError),
+        (Renamed, {"old": 1}, Renamed(new=2), {"old": 2}),
         (Closed, {"a": "misfit"}, Closed(a=2), {"a": 2}),
-        (
-            Shape,
-            {"centre": point("misfit", z=1)},
-            Shape(Point(2)),
-            {"centre": point(2, z=1), "corners": [], "named": {}},
-        ),
-        (
-            Shape,
-            {
-                "centre": point(1, z=1),
-                "corners": [point(2, z=2), point(3, z=3)],
-                "named": {"a": point(4, z=4), "b": point(5, z=5)},
-            },
-            Shape(Point(6), [Point(3, 0.0)], {"a": Point(8)}),
-            {"centre": point(6, z=1), "corners": [point(3, z=3)], "named": {"a": point(8, z=4)}},
-        ),
-        (list[Point], [point(1, z=1), point(2, z=2)], [Point(2)], [point(2, z=2)]),
+        (Shape, {"centre": point("misfit", z=1)}, Shape(Point(2)), UnknownFieldsError),
+        (Shape, {"centre": point(1), "named": {"a": point(4, z=4)}}, Shape(Point(6)), UnknownFieldsError),
+        (list[Point], [point(1, z=1), point(2, z=2)], [Point(2)], UnknownFieldsError),
+        (list[Point], [point(1, z=1)], [], []),
     ],
 )
-def test_overwriting_a_record_keeps_its_unknown_fields(kind, stored, value, expected):
+def test_a_new_object_overwrites_a_record_only_if_that_has_no_unknown_fields(kind, stored, value, expected):
     codec = Codec(kind)
     assert codec.has_records
     records, data = Records(), codec.encode("k", value)
     records.note_set(codec, "k", value, data)
-    assert decode(records.finish({"k": encode(stored)}).get("k", data)) == expected
+    if expected is UnknownFieldsError:
+        with pytest.raises(UnknownFieldsError, match=r"copy_of.*tx\.delete"):
+            records.finish({"k": encode(stored)})
+    else:
+        assert decode(records.finish({"k": encode(stored)}).get("k", data)) == expected
 
 
 BERLIN = ZoneInfo("Europe/Berlin")

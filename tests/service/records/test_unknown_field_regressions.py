@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 import msgspec
 import pytest
 
-from pyraft.service import Service, Table, UnknownFieldsError
+from pyraft.service import Service, Table, UnknownFieldsError, copy_of
 from rafttest.service import run, start_cluster
 
 pydantic = pytest.importorskip("pydantic")
@@ -86,8 +86,8 @@ def test_a_copied_record_keeps_its_own_unknown_fields_when_edited_to_equal_anoth
 
     async def change(tx):
         a, b = await tx.get(orders, "a"), await tx.get(orders, "b")
-        tx.set(orders, "a", replace(a, item="rice"))
-        tx.set(orders, "b", replace(b, item="salt"))
+        tx.set(orders, "a", copy_of(a, replace(a, item="rice")))
+        tx.set(orders, "b", copy_of(b, replace(b, item="salt")))
 
     assert [(order["item"], order["note"]) for order in after(stored, change).values()] == [
         ("rice", "a"),
@@ -95,13 +95,13 @@ def test_a_copied_record_keeps_its_own_unknown_fields_when_edited_to_equal_anoth
     ]
 
 
-def test_swapping_deep_copies_of_two_records_keeps_an_unknown_field_that_both_records_share():
+def test_swapping_stated_deep_copies_of_two_records_keeps_the_unknown_fields_of_unchanged_nested_records():
     stored = {key: order | {"currency": "EUR"} for key, order in ANN_AND_BOB.items()}
 
     async def swap(tx):
         a, b = await tx.get(orders, "a"), await tx.get(orders, "b")
-        tx.set(orders, "a", deepcopy(b))
-        tx.set(orders, "b", deepcopy(a))
+        tx.set(orders, "a", copy_of(b, deepcopy(b)))
+        tx.set(orders, "b", copy_of(a, deepcopy(a)))
 
     assert after(stored, swap) == {"a": stored["b"], "b": stored["a"]}
 
@@ -127,15 +127,13 @@ class Counter(msgspec.Struct):
     hit_count: int
 
 
-def write_counter(stored):
+def test_a_copy_of_a_record_stored_with_camel_case_field_names_keeps_its_unknown_fields():
+    counters = Table("t/", Counter)
+
     async def write(tx):
-        tx.set(Table("t/", Counter), "a", Counter(2))
+        tx.set(counters, "a", copy_of(await tx.get(counters, "a"), Counter(2)))
 
-    return after({"a": stored}, write)["a"]
-
-
-def test_overwriting_a_record_stored_with_camel_case_field_names_keeps_its_unknown_fields():
-    assert "fragile" in write_counter({"hitCount": 1, "giftNote": "fragile"}).values()
+    assert after({"a": {"hitCount": 1, "giftNote": "fragile"}}, write) == {"a": {"hitCount": 2, "giftNote": "fragile"}}
 
 
 def test_overwriting_a_record_after_renaming_a_required_field_never_stores_both_field_names():

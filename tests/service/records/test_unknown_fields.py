@@ -4,6 +4,7 @@ import asyncio
 import gc
 import json
 import weakref
+from contextlib import suppress
 from copy import deepcopy
 from dataclasses import dataclass, field, replace
 from typing import Annotated, NamedTuple, NewType, TypedDict
@@ -11,7 +12,7 @@ from typing import Annotated, NamedTuple, NewType, TypedDict
 import msgspec
 import pytest
 
-from pyraft.service import Service, StoredValueError, Table, UnknownFieldsError
+from pyraft.service import Service, StoredValueError, Table, UnknownFieldsError, copy_of
 from pyraft.service.records.origins import ORIGINS
 from rafttest.service import run, start_cluster
 
@@ -80,10 +81,60 @@ async def move(tx):
     tx.delete(ORDERS, "a")
 
 
-@gives({"c": ANN | {"status": "paid"}, "b": BOB})
+@gives(UnknownFieldsError)
 async def move_a_changed_copy(tx):
     tx.set(ORDERS, "c", replace(deepcopy(await tx.get(ORDERS, "a")), status="paid"))
     tx.delete(ORDERS, "a")
+
+
+@gives({"c": ANN | {"status": "paid"}, "b": BOB})
+async def move_a_stated_copy(tx):
+    value = await tx.get(ORDERS, "a")
+    tx.set(ORDERS, "c", copy_of(value, replace(deepcopy(value), status="paid")))
+    tx.delete(ORDERS, "a")
+
+
+@gives(UnknownFieldsError)
+async def change_an_item_of_a_deep_copy(tx):
+    value = await tx.get(ORDERS, "a")
+    copied = copy_of(value, deepcopy(value))
+    copied.lines[0].count += 1
+    tx.set(ORDERS, "a", copied)
+
+
+@gives({"a": ANN | {"lines": [TEA | {"count": 2}, JAM]}, "b": BOB})
+async def change_a_stated_item_of_a_deep_copy(tx):
+    value = await tx.get(ORDERS, "a")
+    copied = copy_of(value, deepcopy(value))
+    copy_of(value.lines[0], copied.lines[0]).count += 1
+    tx.set(ORDERS, "a", copied)
+
+
+@gives({"a": ANN, "b": BOB | {"total": 22}})
+async def copy_what_the_transaction_has_written(tx):
+    for _ in range(2):
+        value = await tx.get(ORDERS, "b")
+        tx.set(ORDERS, "b", copy_of(value, replace(value, total=value.total + 1)))
+
+
+@gives({"a": ANN, "b": BOB, "c": BOB | {"total": 2}})
+async def calls_copy_a_copy(node):
+    first = await node.table(ORDERS).get("b")
+    second = copy_of(first, replace(first, total=1))
+    await node.table(ORDERS).set("c", copy_of(second, replace(second, total=2)))
+
+
+@gives({"a": order("Bob", 1)}, {"a": ANN, "b": order("Bob", 20)})
+async def move_a_stated_copy_of_a_record_without_any(tx):
+    value = await tx.get(ORDERS, "b")
+    tx.set(ORDERS, "a", copy_of(value, replace(value, total=1)))
+    tx.delete(ORDERS, "b")
+
+
+@gives(UnknownFieldsError)
+async def state_that_two_new_objects_are_copies_of_each_other(tx):
+    first, second = Order("Cy", "open", 5), Order("Di", "open", 6)
+    tx.set(ORDERS, "b", copy_of(copy_of(first, second), first))
 
 
 @gives({"d": ANN, "b": BOB})
@@ -122,10 +173,7 @@ async def swap_copies(tx):
     tx.set(ORDERS, "b", replace(both["a"], total=2))
 
 
-@gives(
-    {"a": {"balance": 50_001, "tax": 1}, "b": {"balance": 50_000, "tax": 2}},
-    {"a": {"balance": 50_000, "tax": 1}, "b": {"balance": 50_001, "tax": 2}},
-)
+@gives(UnknownFieldsError, {"a": {"balance": 50_000, "tax": 1}, "b": {"balance": 50_001, "tax": 2}})
 async def transfer_that_looks_like_a_swap(tx):
     accounts = Table("t/", Account)
     both = await tx.items(accounts)
@@ -141,12 +189,12 @@ async def swap_copies_that_leave_no_trace(tx):
     tx.set(accounts, "b", replace(both["a"]))
 
 
-@gives({"a": order("Cy", 5, address="A"), "b": BOB})
+@gives(UnknownFieldsError)
 async def fresh_object(tx):
     tx.set(ORDERS, "a", Order("Cy", "open", 5))
 
 
-@gives(UnknownFieldsError)
+@gives({"a": ANN, "b": order("Cy", 5), "c": BOB})
 async def fresh_object_where_the_record_has_left(tx):
     tx.set(ORDERS, "c", await tx.get(ORDERS, "b"))
     tx.set(ORDERS, "b", Order("Cy", "open", 5))
@@ -159,7 +207,7 @@ async def fresh_object_after_a_delete(tx):
     tx.set(ORDERS, "b", Order("Cy", "open", 5))
 
 
-@gives({"a": order("Ann", 10, {"item": "tea", "count": 1}, {"item": "jam", "count": 2}), "b": BOB})
+@gives({"a": ANN, "b": BOB})
 async def delete_first(tx):
     value = await tx.get(ORDERS, "a")
     tx.delete(ORDERS, "a")
@@ -167,12 +215,52 @@ async def delete_first(tx):
 
 
 @gives({"b": BOB, "c": order("Cy", 5)})
+async def delete_both_keys_and_create_another(tx):
+    tx.delete(ORDERS, "a")
+    tx.delete(ORDERS, "c")
+    tx.set(ORDERS, "c", Order("Cy", "open", 5))
+
+
+@gives({"b": BOB, "c": {"balance": 1}})
+async def delete_one_and_create_a_record_of_another_class(tx):
+    tx.delete(ORDERS, "a")
+    tx.set(Table("t/", Account), "c", Account(1))
+
+
+@gives(UnknownFieldsError)
+async def convert_to_a_class_without_a_common_field(tx):
+    tx.set(Table("t/", Account), "b", Account((await tx.get(ORDERS, "b")).total))
+
+
+@gives({"a": ANN, "c": {"balance": 20, "address": "B"}})
+async def move_a_stated_copy_of_another_class(tx):
+    value = await tx.get(ORDERS, "b")
+    tx.delete(ORDERS, "b")
+    tx.set(Table("t/", Account), "c", copy_of(value, Account(value.total)))
+
+
+@gives(UnknownFieldsError)
+async def fresh_object_over_a_changed_write(tx):
+    value = await tx.get(ORDERS, "b")
+    value.status = "expired"
+    tx.set(ORDERS, "b", value)
+    tx.set(ORDERS, "b", Order("Cy", "open", 5))
+
+
+@gives(UnknownFieldsError)
+async def fresh_item_that_equals_a_stored_one(tx):
+    value = await tx.get(ORDERS, "a")
+    value.lines[0] = Line("tea", 1)
+    tx.set(ORDERS, "a", value)
+
+
+@gives(UnknownFieldsError)
 async def delete_one_and_create_another(tx):
     tx.delete(ORDERS, "a")
     tx.set(ORDERS, "c", Order("Cy", "open", 5))
 
 
-@gives(UnknownFieldsError)
+@gives({"a": ANN, "b": BOB, "c": order("Bob", 5)})
 async def copy_beside_its_original(tx):
     tx.set(ORDERS, "c", replace(await tx.get(ORDERS, "b"), total=5))
 
@@ -196,7 +284,8 @@ async def change_and_move_items(tx):
 @gives({"a": ANN | {"lines": [JAM | {"count": 3}, TEA | {"count": 2}]}, "b": BOB})
 async def copy_items(tx):
     value = await tx.get(ORDERS, "a")
-    tx.set(ORDERS, "a", replace(value, lines=[replace(line, count=line.count + 1) for line in value.lines[::-1]]))
+    lines = [copy_of(line, replace(line, count=line.count + 1)) for line in value.lines[::-1]]
+    tx.set(ORDERS, "a", copy_of(value, replace(value, lines=lines)))
 
 
 @gives(UnknownFieldsError)
@@ -301,13 +390,13 @@ class Card(pydantic.BaseModel):
         (
             Tidy,
             {"count": 1, "tags": [{"text": "B", "rank": 2}, {"text": "A", "rank": 1}]},
-            {"count": 2, "tags": [{"text": "a", "rank": 1}, {"text": "b", "rank": 2}]},
+            {"count": 2, "tags": [{"text": "A", "rank": 1}, {"text": "B", "rank": 2}]},
         ),
         (Tidy, {"count": 1, "tags": [{"text": "bä", "rank": 2}, {"text": "ä", "rank": 1}]}, UnknownFieldsError),
         (Flat, {"inner": {"count": 1}}, {"count": 2}),
         (Flat, {"inner": {"count": 1, "rank": 1}}, UnknownFieldsError),
         (Packed, {"count": 1, "tag": '{"text": "a", "rank": 1}'}, UnknownFieldsError),
-        (Packed, {"count": 1, "tag": '{"text": "a"}'}, {"count": 2, "tag": '{"text":"a"}'}),
+        (Packed, {"count": 1, "tag": '{"text": "a"}'}, {"count": 2, "tag": '{"text": "a"}'}),
         (Card, {"count": 1, "iban": "DE"}, {"count": 2, "iban": "DE"}),
         (Card, {"count": 1, "digits": "1", "Digits": "1"}, {"count": 2, "digits": "1", "Digits": "1"}),
     ],
@@ -435,7 +524,7 @@ def test_copying_a_record_is_refused_if_its_unknown_fields_cannot_be_kept(in_one
 
 @pytest.mark.parametrize("before", [None, {"balance": 0}, {"balance": 0, "tax": 1}], ids=["absent", "old", "new"])
 @pytest.mark.parametrize("in_a_transaction", [True, False])
-def test_a_write_without_a_read_keeps_the_field_that_a_newer_program_writes_meanwhile(before, in_a_transaction):
+def test_a_write_without_a_read_never_drops_the_field_that_a_newer_program_writes_meanwhile(before, in_a_transaction):
     accounts = Table("t/", Account)
 
     async def write(tx, key):
@@ -444,7 +533,7 @@ def test_a_write_without_a_read_keeps_the_field_that_a_newer_program_writes_mean
     async def main():
         cluster = await start_cluster(Service(), size=1, replay=False)
         old, new = cluster.client(), cluster[1]
-        balances = set()
+        outcomes = set()
         for milliseconds in range(12):
             key = str(milliseconds)
             if before is not None:
@@ -453,11 +542,12 @@ def test_a_write_without_a_read_keeps_the_field_that_a_newer_program_writes_mean
             writing = asyncio.ensure_future(call)
             await asyncio.sleep(milliseconds / 1000)
             await new.kv.set(f"t/{key}", {"balance": 7, "tax": 2})
-            await writing
-            stored = await new.kv.get(f"t/{key}")
-            assert stored.get("tax") == 2, milliseconds
-            balances.add(stored["balance"])
-        assert balances == {5, 7}, "the rival's writes must reach from before the commit to after it"
+            with suppress(UnknownFieldsError):
+                await writing
+            assert await new.kv.get(f"t/{key}") == {"balance": 7, "tax": 2}, milliseconds
+            outcomes.add(type(writing.exception()))
+        assert UnknownFieldsError in outcomes
+        assert (type(None) in outcomes) == ("tax" not in (before or {})), "the rival must also write after the commit"
 
     run(main())
 

@@ -1,6 +1,7 @@
 """Pages within a transaction: its own writes, and the limit of keys in ranges."""
 
 import asyncio
+from contextvars import copy_context
 from itertools import permutations, product
 
 import pytest
@@ -10,6 +11,11 @@ from pyraft.service.store import commits
 from rafttest.service import run, start_cluster
 
 numbers = Table("n/", int)
+
+
+def as_rival(write, outside):
+    """Run a write in a task that does not belong to the transaction."""
+    return asyncio.create_task(write, context=outside)
 
 
 def with_keys(keys, test):
@@ -52,6 +58,7 @@ def test_a_page_reflects_the_transactions_own_writes_and_deletes():
 @pytest.mark.slow
 def test_a_transaction_reading_pages_in_any_order_conflicts_only_with_writes_in_the_ranges_it_read():
     async def test(app):
+        outside = copy_context()
         for starts, key in product(permutations("bfg"), "acegk"):
             runs = []
 
@@ -61,7 +68,7 @@ def test_a_transaction_reading_pages_in_any_order_conflicts_only_with_writes_in_
                 for after in starts:
                     await tx.items(numbers, after=after, limit=1)
                 if len(runs) == 1:
-                    await app.kv.set("n/" + key, 1)
+                    await as_rival(app.kv.set("n/" + key, 1), outside)
                 tx.set(numbers, "z", 1)
 
             await app.transact(once)
@@ -76,14 +83,14 @@ def test_a_transaction_reading_pages_in_any_order_conflicts_only_with_writes_in_
 def test_a_paged_read_conflicts_only_with_writes_from_its_start_to_the_first_key_after_the_page(
     other_reads, has_writes
 ):
-    async def read(tx, change, runs):
+    async def read(tx, change, runs, outside):
         runs.append(tx)
         # After many other reads, the caller checks the transaction for conflicts, instead of the node.
         await asyncio.gather(*(tx.get(numbers, f"x{number}") for number in range(other_reads)))
         # This page holds only the key "d", which lies between the stored keys "b" and "f".
         await tx.items(numbers, after="b", limit=1)
         if len(runs) == 1:
-            await change
+            await as_rival(change, outside)
         if has_writes:
             tx.set(numbers, "z", 1)
         else:
@@ -92,7 +99,7 @@ def test_a_paged_read_conflicts_only_with_writes_from_its_start_to_the_first_key
     async def test(app):
         async def count_runs(change):
             runs = []
-            await app.transact(read, change, runs)
+            await app.transact(read, change, runs, copy_context())
             return len(runs)
 
         for key in "abcdefgh":
@@ -124,7 +131,7 @@ def test_a_transaction_may_page_through_exactly_max_range_keys_although_more_key
     keys = [f"{number:05}" for number in range(commits.MAX_RANGE_KEYS + 2)]
 
     async def test(app):
-        seen = []
+        seen, outside = [], copy_context()
 
         async def read(tx):
             last = None
@@ -133,7 +140,7 @@ def test_a_transaction_may_page_through_exactly_max_range_keys_although_more_key
                 last = page.last
             seen.append((len(page), page.more, page[keys[-3]]))
             if len(seen) == 1:
-                await app.kv.set("n/" + keys[-3], 1)
+                await as_rival(app.kv.set("n/" + keys[-3], 1), outside)
             tx.set(numbers, "done", 1)
 
         await app.transact(read)
