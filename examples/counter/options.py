@@ -64,6 +64,7 @@ def host_options(given: Namespace, cluster: str) -> HostOptions:
         founders=founders,
         data_dir=given.data_dir or Path(f"node-{given.id}"),
         client_address=given.listen or f"127.0.0.1:{8100 + given.id}",
+        insecure=given.insecure,
     )
     way_out = "Only on a network that you trust, add --insecure"
     for kind, address in (("node", founders.get(given.id)), ("client", options.client_address)):

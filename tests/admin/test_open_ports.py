@@ -1,7 +1,6 @@
-"""Ports beyond loopback without TLS work, are logged once, and are listed in `status`."""
+"""Ports beyond loopback without TLS are refused. With `insecure` they open, and are listed in `status`."""
 
 import asyncio
-import logging
 import socket
 
 import msgspec
@@ -14,11 +13,14 @@ from waiting import until
 from pyraft.admin import serve_admin
 from pyraft.admin.directory import admin_urls
 from pyraft.admin.state import NodeState, OpenPort, describe
-from pyraft.host import Host, HostOptions, serve_clients
+from pyraft.host import Client, Credential, Host, HostOptions, Secret, serve_clients
 from pyraft.host.base.system import System
+from pyraft.host.net.tcp import TcpStreams
 from pyraft.processes import free_ports
+from pyraft.service import Service, Settings, SettingsError
 
 ALL, LOCAL = "0.0.0.0", "127.0.0.1"
+TOKEN = "t" * 32
 
 
 class Nothing:
@@ -35,11 +37,93 @@ class Nothing:
 def options(name, **more):
     port = free_ports(1)[0]
     founders = {1: f"{LOCAL}:{port}"}
-    return HostOptions(cluster="c", node=1, founders=founders, listen=f"{name}:{port}", tick_seconds=0.01, **more)
+    listen = f"{name}:{port}"
+    return HostOptions(cluster="c", node=1, data_dir=None, founders=founders, listen=listen, tick_seconds=0.01, **more)
 
 
-def warnings(caplog):
-    return [one.getMessage() for one in caplog.records if one.levelno == logging.WARNING and " is open" in one.message]
+@pytest.fixture
+def listening(monkeypatch):
+    """The hosts of all addresses at which a socket has begun to listen."""
+    hosts, listen = [], socket.socket.listen
+
+    def note(end, *backlog):
+        hosts.append(end.getsockname()[0])
+        listen(end, *backlog)
+
+    monkeypatch.setattr(socket.socket, "listen", note)
+    return hosts
+
+
+@pytest.mark.parametrize("name", [ALL, "0", "[::]"])
+@pytest.mark.parametrize("how", ["default", "streams", "system"])
+def test_node_port_is_refused_before_it_listens_also_with_other_streams_or_real_sockets(listening, name, how):
+    given = {"streams": {"streams": TcpStreams()}, "system": {"system": System(make_socket=socket.socket)}}
+    with pytest.raises(ValueError, match=r"node port .*HostOptions\(tls=Secret.*HostOptions\(insecure=True\)"):
+        asyncio.run(Host.open(options(name), **given.get(how, {})))
+    assert {*listening} <= {LOCAL}
+
+
+def test_client_and_admin_ports_of_a_host_with_a_secret_need_it_too(listening):
+    secret = Secret(Secret.generate())
+
+    async def scenario():
+        async with await Host.open(options(LOCAL, tls=secret)) as host:
+            group = await host.open_group("g", Nothing())
+            with pytest.raises(ValueError, match=r"client port .*tls=.*insecure=True"):
+                await serve_clients(group, f"{ALL}:0")
+            with pytest.raises(TypeError, match="insecure"):
+                await serve_clients(group, f"{ALL}:0", insecure="no")
+            with pytest.raises(ValueError, match=r"admin port .*tls=.*HostOptions\(insecure=True\)"):
+                await serve_admin(host, f"{ALL}:0", token=TOKEN)
+            assert ALL not in listening
+            async with (
+                await serve_clients(group, f"{ALL}:0", tls=host.options.tls) as server,
+                await serve_admin(host, f"{ALL}:0", tls=host.options.tls),
+                Client([server.address.replace(ALL, LOCAL)], tls=Credential(secret.credential())) as client,
+            ):
+                assert await client.propose(b"x") == b""
+                assert host.open_ports == []
+
+    asyncio.run(scenario())
+
+
+def test_insecure_opens_no_admin_port_without_a_token():
+    async def scenario():
+        async with await Host.open(options(LOCAL, insecure=True)) as host:
+            with pytest.raises(ValueError, match="give the admin port a token or TLS"):
+                await serve_admin(host, f"{ALL}:0")
+
+    asyncio.run(scenario())
+
+
+def test_name_that_resolves_to_loopback_needs_no_switch():
+    async def scenario():
+        async with await Host.open(options("127.1")) as host:
+            assert host.open_ports == []
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("port", ["LISTEN", "CLIENT_LISTEN", "ADMIN_LISTEN"])
+@pytest.mark.parametrize("way_out", ["SECRET", "INSECURE"])
+def test_service_names_its_variables_and_starts_on_the_same_directory_with_either(tmp_path, listening, port, way_out):
+    own, clients, admin = free_ports(3)
+    numbers = {"LISTEN": own, "CLIENT_LISTEN": clients, "ADMIN_LISTEN": admin}
+    variables = {name: f"{ALL if name == port else LOCAL}:{number}" for name, number in numbers.items()}
+    variables |= {"ADVERTISE": f"{LOCAL}:{own}", "DATA_DIR": str(tmp_path), "ADMIN_TOKEN": TOKEN}
+
+    async def write(**more):
+        settings = Settings.from_env({f"PYRAFT_{name}": value for name, value in (variables | more).items()})
+        async with Service(settings=settings) as app:
+            await app.kv.set("key", 1)
+            return await app.kv.get("key")
+
+    with pytest.raises(SettingsError, match=r"port 0\.0\.0\.0:.*PYRAFT_SECRET.*PYRAFT_INSECURE=yes"):
+        asyncio.run(write(INSECURE="no"))
+    assert ALL not in listening
+    assert asyncio.run(write(**{way_out: Secret.generate() if way_out == "SECRET" else "yes"})) == 1
+    assert ALL in listening
 
 
 @pytest.mark.slow
@@ -54,17 +138,17 @@ def warnings(caplog):
         (ALL, ALL, "node client", []),
     ],
 )
-def test_public_ports_without_tls_are_logged_once_and_shown_in_status_but_pass_status_check(
-    tmp_path, caplog, nodes, clients, secured, kinds
+def test_insecure_opens_ports_without_turning_tls_off_and_status_lists_them_but_passes_the_check(
+    tmp_path, nodes, clients, secured, kinds
 ):
     tls = dict.fromkeys(secured.split(), files(tmp_path, "node-1", trustme.CA()))
 
     async def scenario():
-        async with await Host.open(options(nodes, tls=tls.get("node"))) as host:
+        async with await Host.open(options(nodes, tls=tls.get("node"), insecure=True)) as host:
             group = await host.open_group("g", Nothing())
             await group.propose(b"x")
             async with (
-                await serve_clients(group, f"{clients}:0", tls=tls.get("client")),
+                await serve_clients(group, f"{clients}:0", tls=tls.get("client"), insecure=True),
                 await serve_admin(host, f"{LOCAL}:0") as admin,
             ):
                 text = await pyraft("status", "--check", f"--admin={admin.address}")
@@ -78,19 +162,15 @@ def test_public_ports_without_tls_are_logged_once_and_shown_in_status_but_pass_s
     assert [port["kind"] for port in ports] == kinds
     assert ("open: node 1" in text.out) == bool(kinds)
     assert all(f"{port['kind']} port {port['address']}" in text.out for port in ports)
-    assert len(warnings(caplog)) == bool(kinds)
-    assert all(word in one for one in warnings(caplog) for word in (kinds[0], "pyraft secret", "PYRAFT_SECRET", "TLS"))
 
 
-def test_a_hosts_list_of_unprotected_ports_omits_simulated_ports_and_those_of_other_hosts(caplog):
+def test_a_hosts_list_of_unprotected_ports_omits_those_of_other_hosts():
     async def scenario():
-        async with await Host.open(options(ALL), system=System(make_socket=socket.socket)) as host:
-            group = await host.open_group("g", Nothing())
-            async with await serve_clients(group, f"{ALL}:0", system=host.system):
-                assert not warnings(caplog)
-                async with await Host.open(options(ALL)) as other:
-                    assert other.open_ports
-                    assert not host.open_ports
+        async with await Host.open(options(LOCAL)) as host, await Host.open(options(ALL, insecure=True)) as other:
+            group = await other.open_group("g", Nothing())
+            async with await serve_clients(group, f"{ALL}:0", insecure=True):
+                assert [kind for kind, _ in other.open_ports] == ["node", "client"]
+                assert not host.open_ports
 
     asyncio.run(scenario())
 
@@ -130,15 +210,20 @@ def test_status_lists_a_public_admin_port_without_tls_as_unprotected_even_when_q
     async def scenario():
         port = free_ports(1)[0]
         alone = HostOptions(
-            cluster="c", node=1, data_dir=None, founders={1: f"node.example:{port}"}, listen=f"{LOCAL}:{port}"
+            cluster="c",
+            node=1,
+            data_dir=None,
+            founders={1: f"node.example:{port}"},
+            listen=f"{LOCAL}:{port}",
+            insecure=True,
         )
         async with await Host.open(alone) as host:
             group = await host.open_group("g", Nothing())
-            async with await serve_admin(host, f"{ALL}:0", token="t" * 32) as admin:
+            async with await serve_admin(host, f"{ALL}:0", token=TOKEN) as admin:
                 await until(lambda: admin_urls(group))
                 port = admin.address.rpartition(":")[2]
                 _, said = await http(
-                    "GET", f"http://{LOCAL}:{port}/-/status", headers={"Authorization": "Bearer " + "t" * 32}
+                    "GET", f"http://{LOCAL}:{port}/-/status", headers={"Authorization": f"Bearer {TOKEN}"}
                 )
         assert msgspec.json.decode(said, type=NodeState).open_ports == [OpenPort("admin", f"node.example:{port}")]
 

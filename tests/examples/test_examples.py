@@ -182,6 +182,7 @@ def test_counter_and_lock_listen_beyond_loopback_only_if_they_are_told_to_be_ins
         host_options(parser.parse_args(["--id=1", flag]), "counter")
     options = host_options(parser.parse_args(["--id=1", flag, "--insecure"]), "counter")
     assert flag.rpartition("=")[2] in (options.client_address, options.founders[1])
+    assert options.insecure
 
 
 def test_minimal_ready_loop_example_has_at_most_80_lines() -> None:

@@ -407,9 +407,9 @@ class TestStarting:
     def test_listening_on_a_wildcard_address_requires_an_advertised_address(self) -> None:
         async def test() -> None:
             with pytest.raises(ValueError, match="other nodes can reach"):
-                await Host(1).start("0.0.0.0:0")
+                await Host(1).transport.start("0.0.0.0:0", insecure=True)
             one = Host(1, address="node-1.example:7")
-            assert (await one.start("0.0.0.0:0")).startswith("0.0.0.0:")
+            assert (await one.transport.start("0.0.0.0:0", insecure=True)).startswith("0.0.0.0:")
             assert one.nodes.me.address == "node-1.example:7"
             await one.close()
 
