@@ -182,7 +182,7 @@ def test_drain_fails_while_a_group_of_three_needs_the_node_for_its_quorum(tmp_pa
             await nodes.hosts[3].close_group("main")
             done = await nodes.at(1, "drain", "--timeout=4")
             assert done.code != 0
-            assert "must not be stopped yet: group main needs it, since node 3 is unhealthy" in done.err
+            assert "must not be stopped yet: group main needs it, since node 3 does not answer" in done.err
 
     run(scenario())
 

@@ -21,10 +21,11 @@ pytestmark = pytest.mark.long
 class Nodes(Supervisor):
     """Three founders with two groups, and a node that may join."""
 
-    def __init__(self, folder):
+    def __init__(self, folder, first=1):
         places = [f"127.0.0.1:{port}" for port in free_ports(8)]
-        self.own, self.admin = dict(enumerate(places[:4], 1)), dict(enumerate(places[4:], 1))
-        founders = ",".join(f"{id}={self.own[id]}" for id in (1, 2, 3))
+        self.own, self.admin = dict(enumerate(places[:4], first)), dict(enumerate(places[4:], first))
+        founders = ",".join(f"{id}={self.own[id]}" for id in range(first, first + 3))
+        self.first = first
         program = [sys.executable, str(Path(__file__).with_name("admin_node.py"))]
         lines = {id: [str(id), str(folder / str(id)), self.admin[id], self.own[id], founders, "2"] for id in self.own}
         super().__init__({id: Child(program + line, log=folder / f"{id}.log") for id, line in lines.items()})
@@ -34,11 +35,11 @@ class Nodes(Supervisor):
         return asyncio.run(pyraft(*arguments, "--admin", self.admin[id]))
 
     def until(self, condition):
-        blocking_until(condition, every=0.1, explain=lambda: self.at(1, "status"))
+        blocking_until(condition, every=0.1, explain=lambda: self.at(self.first, "status"))
 
     def until_all_answer(self, count):
         def answer():
-            status = self.at(1, "status", "--json").json
+            status = self.at(self.first, "status", "--json").json
             ports = [node["admin"] for node in status.get("nodes", ()) if node["admin"]]
             return len(ports) == count and len(status["groups"]) == 2 and not status["problems"]
 
@@ -73,6 +74,37 @@ def test_the_dashboard_shows_the_selected_group_and_removes_a_member_from_that_g
         page.type("g0")
         page.press("Enter")
         until_shown("#members-title", "Members of group g0")
+        assert page.complaints == []
+
+
+@pytest.mark.skipif(find_chromium() is None, reason="there is no Chromium on PATH to open the dashboard in")
+def test_the_dashboard_shows_and_changes_members_whose_ids_javascript_would_round(tmp_path):
+    first, second, third = range(2**63 - 5, 2**63 - 2)
+
+    def until_shown(selector, text):
+        nodes.until(lambda: page.run(f"document.querySelector({selector!r})?.textContent") == text)
+
+    def confirm(id, button, outcome):
+        nodes.until(lambda: page.run(f"document.querySelector('tr[data-id=\"{id}\"] {button}').hidden") is False)
+        page.click(f"tr[data-id='{id}'] {button}")
+        page.click("#confirm-go")
+        until_shown("#notice", f"Node {id} {outcome}.")
+
+    with Nodes(tmp_path, first) as nodes, Browser(find_chromium(), tmp_path / "profile") as page:
+        for id in (first, second, third):
+            nodes.start(id)
+        nodes.until_all_answer(3)
+        assert nodes.at(first, "transfer", first, "--group=g0").code == 0
+        page.call("Page.navigate", url=f"http://{nodes.admin[first]}/?group=g0")
+        until_shown("#leader", f"Node {first}")
+        until_shown("#by", f"seen by node {first}")
+        confirm(second, ".lead", "leads")
+        until_shown("#leader", f"Node {second}")
+        confirm(third, ".vote", "is a learner")
+        until_shown(f"tr[data-id='{third}'] .role", "Learner")
+        confirm(third, ".remove", "is removed")
+        group = nodes.at(first, "status", "--json").json["groups"][0]
+        assert (group["leader"], group["voters"], group["removed"]) == (second, [first, second], [third])
         assert page.complaints == []
 
 

@@ -33,17 +33,21 @@ def test_a_backup_via_a_diverged_replica_takes_the_quorums_state_or_warns(
         try:
             for id, flavour in enumerate(flavours, 1):
                 await nodes.start(id)
-                group = await nodes.hosts[id].open_group("main", Flavoured(flavour))
+                await nodes.hosts[id].open_group("main", Flavoured(flavour))
             for id in admins:
                 await nodes.serve(id)
             await nodes.settle()
             views = [host.groups["main"] for host in nodes.hosts.values()]
             expected = [3 - flavours.count(flavour) for flavour in flavours]
-            await group.read()
+            await nodes.group(1).read()
             await until(lambda: [len(view.status().differing) for view in views] == expected)
             for flags in ([], ["--stale"]):
                 caplog.clear()
-                assert (await nodes.at(3, "backup", tmp_path / "backup", *flags)).code == 0
+                done = await nodes.at(3, "backup", tmp_path / "backup", *flags)
+                if saved == b"b" and not flags:  # Only the outvoted replica can be asked.
+                    assert (done.code, "--stale" in done.err) == (3, True)
+                    continue
+                assert done.code == 0
                 assert b"flavour " + saved in (tmp_path / "backup").read_bytes()
                 assert ("THE BACKUP MAY BE WRONG" in caplog.text) == warns
         finally:

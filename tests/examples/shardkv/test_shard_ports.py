@@ -12,6 +12,7 @@ from test_rpc import Stub
 from examples.shardkv import ctl, open_ports, serve, settings
 from examples.shardkv.routes import Routes
 from examples.shardkv.rpc import eraftkv_pb2 as pb
+from pyraft.admin import AdminClient, RefusedError
 from pyraft.processes import free_ports
 
 QUERY = pb.ClusterShardGroupChangeReq(change_type=pb.QUERY)
@@ -53,8 +54,8 @@ async def is_served(port, credentials=None):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_secured", [False, True])
-def test_tls_node_requires_certificates_on_its_grpc_port_with_the_grpc_tls_flag_and_warns_without_it(
-    tmp_path, caplog, capsys, monkeypatch, is_secured
+def test_tls_node_requires_certificates_on_its_grpc_port_with_the_grpc_tls_flag_and_none_with_insecure(
+    tmp_path, capsys, monkeypatch, is_secured
 ):
     monkeypatch.setattr(serve, "tune_garbage_collector", lambda: None)
     authority = trustme.CA()
@@ -63,7 +64,7 @@ def test_tls_node_requires_certificates_on_its_grpc_port_with_the_grpc_tls_flag_
     known, other = (grpc.ssl_channel_credentials(*reversed(one.pem())) for one in (own, foreign))
 
     async def scenario():
-        async with served(tmp_path / "1", node, *["--grpc-tls"] * is_secured) as (clients, port):
+        async with served(tmp_path / "1", node, "--grpc-tls" if is_secured else "--insecure") as (clients, port):
             assert await is_served(port) != is_secured
             assert await is_served(port, known) == is_secured
             assert not await is_served(port, other)
@@ -73,7 +74,6 @@ def test_tls_node_requires_certificates_on_its_grpc_port_with_the_grpc_tls_flag_
 
     port = run_for(scenario())
     assert (f"open: node 1 asks for no certificate at its gRPC port {port}" in capsys.readouterr().out) != is_secured
-    assert caplog.text.count("Add --grpc-tls") == (not is_secured)
 
 
 def run_for(work):
@@ -89,5 +89,48 @@ def run_for(work):
         ("--grpc a:1 --grpc-cert c --grpc-key k --grpc-ca a", True, []),
     ],
 )
-def test_unauthenticated_ports_are_detected_from_the_serve_flags(given, has_tls, found):
-    assert open_ports.find_and_warn(serve._parser().parse_args(["--id=1", *given.split()]), has_tls) == found
+def test_insecure_lists_the_unauthenticated_ports_of_the_serve_flags(given, has_tls, found):
+    assert open_ports.check(serve._parser().parse_args(["--id=1", "--insecure", *given.split()]), has_tls) == found
+
+
+@pytest.mark.parametrize(
+    ("given", "has_tls", "way_out"),
+    [
+        ("--grpc 0.0.0.0:1", False, "--tls-key and --grpc-tls"),
+        ("--grpc 127.0.0.1:1", True, "Add --grpc-tls"),
+        ("--grpc unix:socket", True, "Add --grpc-tls"),
+        ("--grpc [::]:1 --grpc-cert c --grpc-key k", False, "Add --grpc-ca"),
+        ("--http :1", True, "Open --http at 127.0.0.1"),
+    ],
+)
+def test_grpc_or_http_port_that_admits_anyone_is_refused(given, has_tls, way_out):
+    with pytest.raises(ValueError, match=f"{way_out}.*add --insecure"):
+        open_ports.check(serve._parser().parse_args(["--id=1", *given.split()]), has_tls)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("port", ["node", "admin"])
+def test_ports_that_the_library_refuses_name_the_flags_of_serve(tmp_path, caplog, port):
+    peer, clients = (f"127.0.0.1:{port}" for port in free_ports(2))
+    words = [f"--cluster=1={peer}", "--admin=0.0.0.0:0"] if port == "admin" else ["--cluster=1=192.0.2.1:9301"]
+    given = serve._parser().parse_args(["--id=1", f"--data-dir={tmp_path}", f"--listen={clients}", *words])
+    assert run_for(serve._run_until_signal(serve._run(*settings.read(given), given), 1)) == 1
+    assert f"the {port} port" in caplog.text
+    assert open_ports.HOW_TO_PROTECT in caplog.text
+
+
+@pytest.mark.slow
+def test_admin_port_refuses_backups_and_names_the_stores_own_command(tmp_path, monkeypatch):
+    monkeypatch.setattr(serve, "tune_garbage_collector", lambda: None)
+    authority, (admin,) = trustme.CA(), free_ports(1)
+    node, operator = files(tmp_path, "node-1", authority), files(tmp_path, "admin", authority)
+
+    async def scenario():
+        async with (
+            served(tmp_path / "1", node, "--grpc-tls", f"--admin=127.0.0.1:{admin}"),
+            AdminClient(f"127.0.0.1:{admin}", tls=operator) as client,
+        ):
+            with pytest.raises(RefusedError, match="use `shardkv backup`"):
+                await client.backup_all(tmp_path / "set")
+
+    run_for(scenario())

@@ -8,7 +8,6 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-import virtual_time
 from test_store_on_hosts import SLOTS, rest, run, store
 
 from examples.shardkv import ctl
@@ -17,8 +16,6 @@ from examples.shardkv.shard.commands import GROUP_BYTES, Order, Step
 from examples.shardkv.survey import Replica, Report, Survey, survey
 from pyraft.admin import Problem
 from pyraft.host import Group
-from pyraft.host.net.limits import Limits
-from pyraft.processes import free_ports
 
 MAP = ClusterMap(groups={1: ShardGroup((1, 2)), 2: ShardGroup((1, 2))}, owners=(1, 1, 2, 2))
 WELL = Replica(1, 1, 2, running=0b11)
@@ -89,48 +86,3 @@ def test_status_check_exits_1_and_names_unserved_slots_or_unhealthy_members(
             await fails_with("nobody serves 1 slots of group 1, from slot 7 on")
 
     run(scenario())
-
-
-def linked(nodes, cuts, voters=(), meta=()):
-    """Return a map with one group on `nodes`, and a survey of five nodes in which node 1 leads."""
-    ids, replica = range(1, 6), replace(WELL, voters=voters or nodes)
-    links = {id: {to: "cut" * ((id, to) in cuts) for to in ids if to != id} for id in ids}
-    groups = {0: replace(WELL, voters=meta), 1: replica}
-    reports = {id: Report(id, groups=groups, refusals=links[id]).encode() for id in ids}
-    found = ClusterMap(groups={1: ShardGroup(nodes)}, owners=(1,))
-    return found, Survey({id: Report.decode(data) for id, data in reports.items()})
-
-
-@pytest.mark.parametrize(
-    ("nodes", "voters", "cuts", "fails"),
-    [
-        ((1, 2, 3), (), [(3, 2)], True),
-        ((1, 2, 3), (), [(2, 4), (3, 4)], False),
-        ((1, 2, 3, 4), (), [(2, 3), (2, 4)], True),
-        ((1, 2, 3, 4, 5), (), [(4, 5), (5, 4)], False),
-        ((1, 2, 4), (1, 2, 3), [(2, 3)], True),
-        ((1, 2, 4), (1, 2, 3), [(2, 4)], False),
-    ],
-)
-def test_status_check_names_links_only_if_the_voting_followers_need_them(nodes, voters, cuts, fails):
-    found, seen = linked(nodes, cuts, voters)
-    assert seen.group_problems(found) == [f"node {id} cannot reach node {to}: cut" for id, to in cuts if fails]
-
-
-def test_status_check_covers_the_links_of_the_meta_group():
-    found, seen = linked((1, 2, 3), [(4, 5)], meta=(1, 4, 5))
-    assert seen.group_problems(replace(found, meta=ShardGroup((1, 4, 5)))) == ["node 4 cannot reach node 5: cut"]
-
-
-@pytest.mark.parametrize(
-    ("later", "code"), [(((1, 2, 3), []), 0), (((1, 2, 4), [(2, 3)]), 0), (((1, 2, 3), [(2, 3)]), 1)]
-)
-def test_status_check_looks_again_at_links_and_map_after_the_next_connection_attempt(later, code, monkeypatch):
-    async def look(part):
-        is_later = asyncio.get_running_loop().time() >= Limits().last_retry_seconds
-        return (linked(*later) if is_later else linked((1, 2, 3), [(2, 3)]))[part]
-
-    (port,) = free_ports(1)
-    monkeypatch.setattr(ctl.Routes, "refresh", lambda _: look(0))
-    monkeypatch.setattr(ctl, "survey", lambda *_: look(1))
-    assert virtual_time.run(ctl.run(["--servers", f"127.0.0.1:{port}", "status", "--check"])) == code

@@ -38,11 +38,11 @@ async def rest(routes: Routes) -> None:
 
 
 @asynccontextmanager
-async def store(directory: Path, size: int, late: int = 0) -> AsyncIterator[tuple[dict[int, Node], Routes]]:
-    """Hosts that know each other, without shard groups. The last `late` initial members do not start."""
+async def store(directory: Path, size: int) -> AsyncIterator[tuple[dict[int, Node], Routes]]:
+    """Hosts that know each other, without shard groups."""
     ports = free_ports(2 * size)
     founders = {id: f"127.0.0.1:{ports[id - 1]}" for id in range(1, size + 1)}
-    servers = [f"127.0.0.1:{port}" for port in ports[size : 2 * size - late]]
+    servers = [f"127.0.0.1:{port}" for port in ports[size:]]
     async with AsyncExitStack() as stack:
         nodes = {}
         for id, address in enumerate(servers, 1):
@@ -228,9 +228,10 @@ def test_group_keeps_its_data_while_all_its_members_are_replaced_under_load(tmp_
 
 
 @pytest.mark.long
-def test_new_store_replaces_an_initial_member_that_never_serves(tmp_path: Path) -> None:
+def test_new_store_replaces_an_initial_member_that_is_lost_after_the_first_start(tmp_path: Path) -> None:
     async def scenario() -> None:
-        async with store(tmp_path, 3, late=1) as (nodes, routes), newcomer(tmp_path, nodes, routes):
+        async with store(tmp_path, 3) as (nodes, routes), newcomer(tmp_path, nodes, routes):
+            await nodes.pop(3).close()
             await routes.change("join 1,2")
             await routes.change("replace 3 4")
             await until(lambda: nodes[1].host.groups["meta"].members.voters == {1, 2, 4})

@@ -2,12 +2,13 @@
 
 import asyncio
 from dataclasses import replace
+from random import Random
 
 import pytest
 from shops import Shop
 from test_replica_lifecycle import APP, QUICK, address, check_waits, check_whole, founded, ready, roll, virtual
 
-from pyraft.service import NotServedError
+from pyraft.service import AsyncClient, NotServedError
 from rafttest.sim.deployment.cluster import Replicas
 
 pytestmark = pytest.mark.slow
@@ -155,6 +156,23 @@ async def test_replicas_whose_founders_list_omits_most_voters_neither_vote_nor_s
     for one in others:
         await check_waits(one, f"{address(cluster[1])}, {address(cluster[2])} are not in its PYRAFT_FOUNDERS")
     assert await cluster[1].call(Shop.count, "tea") == 3
+
+
+@pytest.mark.parametrize("forward", [False, True])
+@virtual
+async def test_a_replica_with_another_clusters_list_directs_no_client_there_until_a_voter_has_that_list(forward):
+    cluster, (stranger, _) = await beside_one_voter()
+    only_its_own, random = [stranger.settings.client_listen], Random(1).random
+    async with AsyncClient(Shop, only_its_own, seconds=5, random=random, forward=forward) as client:
+        for _ in range(2):
+            with pytest.raises(NotServedError):
+                await client.call(Shop.add, "tea")
+            await stranger.restart()
+        assert await cluster[1].call(Shop.count, "tea") == 3
+        cluster[3].settings = replace(cluster[3].settings, founders=stranger.settings.founders)
+        await cluster[3].restart()
+        await check_whole(cluster)
+        assert await client.call(Shop.count, "tea") == 3
 
 
 @virtual
