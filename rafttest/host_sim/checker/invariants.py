@@ -52,4 +52,8 @@ LAWS: Final[Mapping[str, str]] = {
     "H32": "A leader never answers a read with `quorum=True` from its lease.",
     "H33": "While the `async def apply` of a leader does not return, the group serves a `Client`, provided that "
     "another voter applies entries.",
+    "H34": "Initial members that start with empty directories, even a majority of them, acknowledge no write and "
+    "answer no read, provided that each group has one that is not emptied. So no acknowledged write is lost or denied.",
+    "H35": "Unless a `StateMachine` sets `encodes_while_applying`, its state does not change between `capture` and the "
+    "call of the function that `capture` returned.",
 }
