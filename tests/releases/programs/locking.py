@@ -1,4 +1,4 @@
-"""Writes under locks: `node ID FOLDER PEER CLIENTS [JOIN]` obeys the lines of its input, and `client ADDRESS` writes."""
+"""Writes under locks: `node ID FOLDER PEER CLIENTS [JOIN]` obeys its input line by line; `client ADDRESS` writes."""
 
 import asyncio
 import sys

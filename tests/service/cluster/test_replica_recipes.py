@@ -45,12 +45,12 @@ def test_printed_recovery_leaves_one_cluster_although_the_lost_disks_come_back(t
     play(tmp_path, story)
 
 
-@pytest.mark.parametrize(("name", "expected"), [("pyraft", "staging"), ("staging", "production")])
-def test_clients_of_staging_with_a_production_address_write_there_unless_it_has_its_own_name(tmp_path, name, expected):
+@pytest.mark.parametrize("name", ["pyraft", "staging"])
+def test_clients_of_staging_with_a_production_address_do_not_write_there(tmp_path, name):
     *ports, staging_port = (f"127.0.0.1:{port}" for port in free_ports(4))
 
     def write_to_staging():
-        with suppress(NotServedError), connect(addresses=[staging_port], seconds=5) as client:
+        with suppress(NotServedError), connect(addresses=[staging_port], seconds=2) as client:
             client.kv.set("owner", "staging")
 
     async def story(production):
@@ -66,6 +66,6 @@ def test_clients_of_staging_with_a_production_address_write_there_unless_it_has_
             await asyncio.to_thread(write_to_staging)
         finally:
             await staging.stop()
-        assert await production.running[0].kv.get("owner") == expected
+        assert await production.running[0].kv.get("owner") == "production"
 
     play(tmp_path, story)
