@@ -36,6 +36,7 @@ def test_closing_a_state_keeps_the_locks_of_its_successor(tmp_path):
     with closing(Sums(tmp_path)) as new:
         old.close()
         assert is_locked(f"{new.database_path()}-shm")
+        assert is_locked(new.database_path())
     assert open_files(tmp_path) == []
 
 
@@ -45,7 +46,7 @@ def test_restarts_beside_a_reader_keep_its_locks_and_collect_no_descriptors(tmp_
         for _ in range(3):
             Sums(tmp_path).close()
         assert is_locked(f"{machine.database_path()}-shm")
-    assert open_files(tmp_path) == ["state-0.db-shm"]
+    assert sorted(open_files(tmp_path)) == ["state-0.db", "state-0.db-shm"]
     Sums(tmp_path).close()
     assert (tmp_path / "state-0.db-shm").exists()
     assert open_files(tmp_path) == []

@@ -102,7 +102,11 @@ def test_deterministic_expression_has_the_result_or_error_of_plain_sqlite(orders
 
 @pytest.mark.parametrize(
     "table",
-    ["(day CHECK (day IS date(day)))", "(day, next AS (date(day, '+1 day')))", "(day); CREATE INDEX i ON t (date(day))"],
+    [
+        "(day CHECK (day IS date(day)))",
+        "(day, next AS (date(day, '+1 day')))",
+        "(day); CREATE INDEX i ON t (date(day))",
+    ],
 )
 @pytest.mark.parametrize(
     "insert",

@@ -45,6 +45,14 @@ def close_index(index: int) -> None:
         _close([fd for fd in _KEPT if _is_gone(fd)])
 
 
+def close_kept(path: str) -> None:
+    """Close the descriptors that are kept for the file at `path`, unless a connection is left."""
+    with forks.NO_FORK, suppress(OSError):
+        kept = _kept_for(os.stat(path)) if _KEPT else []
+        if kept and not native.closing_may_unlock(kept[0]):
+            _close(kept)
+
+
 def _kept_for(file: os.stat_result) -> list[int]:
     return [fd for fd, status in _KEPT.items() if os.path.samestat(status, file)]
 

@@ -1,8 +1,8 @@
 """Runs the `schema` of a SqliteStateMachine, which happens at every start and for every installed snapshot.
 
 A new state gets the rows that the script writes, since the requests in the log expect them. After a save, the rows
-belong to the log: repeating those writes would undo requests on this node alone. So a statement that changes the rows of
-an existing table is skipped. The script can still fill a table that it creates, as a migration does.
+belong to the log: repeating those writes would undo requests on this node alone. So a statement that changes the rows
+of an existing table is skipped. The script can still fill a table that it creates, as a migration does.
 """
 
 from __future__ import annotations

@@ -85,7 +85,7 @@ class Archive:
         except (*_MALFORMED, KeyError, TypeError) as error:
             raise ArchiveError(
                 f"expected a backup of a group, got something else: {error}. (A file of `raftexample ctl backup` has "
-                "another format: `raftexample ctl restore` checks it.)"
+                "another format: `raftexample restore` reads it.)"
             ) from None
 
     def blocks(self) -> Iterator[tuple[int, bytes]]:

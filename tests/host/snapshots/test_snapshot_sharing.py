@@ -64,9 +64,9 @@ def test_request_that_commits_while_a_capture_is_encoded_counts_once(kind, optio
     async def scenario():
         async with await Host.open(options) as host:
             group, snapshot = await begin_snapshot(host, "items", machine := kind())
-            commit = group.status().commit
+            commit = group.status().core.commit
             later = asyncio.create_task(group.propose(b"meanwhile"))
-            await until(lambda: group.status().commit > commit)
+            await until(lambda: group.status().core.commit > commit)
             await (await host.open_group("other", Shallow())).propose(b"")
             machine.may_encode.set()
             await asyncio.gather(snapshot, later)
