@@ -26,7 +26,7 @@ def script() -> str:
     for port, name in enumerate(names, free_ports(len(names))[0]):
         text = re.sub(rf"\b{name}\b", f"<{port}>", text)
     text = re.sub(r"<(\d+)>", r"\1", text)
-    text = re.sub(r"\braftexample (?=serve|ctl)", f"{sys.executable} -m examples.raftexample ", text)
+    text = re.sub(r"\braftexample (?=serve|ctl|restore)", f"{sys.executable} -m examples.raftexample ", text)
     text = text.replace(" serve ", " serve --tick-ms 50 ").replace(" ctl ", " ctl --timeout 60 ")
     return re.sub(r"^(kill -9 (.*))$", r"\1; wait \2 || true", text, flags=re.MULTILINE)
 
