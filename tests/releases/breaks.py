@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 API: dict[str, str] = {
     "examples.own_loop.pending.UnavailableError": "removed",
+    "pyraft.host.CapturedDict(added)": "parameter was added as required",
     "pyraft.host.Host.announce": "public object was removed",
     "pyraft.host.Host.announced": "public object was removed",
     "pyraft.host.Host.forget_peer": "public object was removed",
@@ -15,8 +16,17 @@ API: dict[str, str] = {
     "pyraft.host.Host.send_digest": "public object was removed",
     "pyraft.host.Host.set_peer": "public object was removed",
     "pyraft.host.Host.wake_group": "public object was removed",
+    "pyraft.host.SqliteStateMachine.discard_unsaved": "public object was removed",
+    "pyraft.host.durable_rocksdb.Pairs.discard_unsaved": "public object was removed",
+    "pyraft.host.durable_rocksdb.RocksStateMachine.discard_unsaved": "public object was removed",
     "pyraft.io.SqliteStorage(create)": "parameter default was changed",
     "pyraft.io.SqliteStorage(strict)": "parameter default was changed",
+    "pyraft.host.support.LATE_MILLISECONDS": "removed",
+    "pyraft.service.BlockingTransaction.set(ttl)": "parameter default was changed",
+    "pyraft.service.Table(strict)": "parameter was removed",
+    "pyraft.service.Transaction(attempt)": "positional parameter was moved",
+    "pyraft.service.Transaction(caller)": "parameter was removed",
+    "pyraft.service.Transaction.set(ttl)": "parameter default was changed",
     "rafttest.loop_sim.UncheckedSyncsWarning": "removed",
     "rafttest.loop_sim.run.UncheckedSyncsWarning": "removed",
     "rafttest.loop_sim.run.reported_run": "removed",
@@ -31,7 +41,7 @@ UNEXPORTED: dict[str, str] = {
     "pyraft.host.backup": "SetWriter save_archive",
     "pyraft.host.conversion": "CONVERSION_FILE CONVERTED first_members is_converted write_groups",
     "pyraft.host.support": """
-        FailedRequestError HELLO_BYTES Kind LATE_MILLISECONDS Lane MAX_ANSWER_BYTES QuietLog TcpServer abort crc32
+        FailedRequestError HELLO_BYTES Kind Lane MAX_ANSWER_BYTES QuietLog TcpServer abort crc32
         decode_hello differing_from directory_of disk_space errno_of has_log is_of_disk kind_of
         needing_thread open_files_limit open_store outlive quorum_against refuse_traces remove remove_tree report_crash
         run_main split_frame to_thread
