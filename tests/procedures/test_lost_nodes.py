@@ -1,6 +1,7 @@
 """A recovered node stops the nodes that it has replaced. They remember that, and `readmit` is the way back."""
 
 import asyncio
+import json
 import shutil
 
 import pytest
@@ -10,6 +11,7 @@ from manual import commands, fill, refuse, run, succeed
 from pyraft.admin.health import Health
 from pyraft.host import HostError
 from pyraft.host.log.interface import NodesRecord
+from pyraft.host.log.offline import changing
 from pyraft.host.log.transaction import needs_sync
 from pyraft.host.recovery import readmit, recover, show
 from pyraft.host.survivors import compare
@@ -143,6 +145,42 @@ def test_group_that_opens_after_the_recovered_node_has_gone_is_stopped(groups, t
         await asyncio.sleep(5)
         assert await writes(cluster, "a", 2, 3) == [False, False]
         assert await writes(cluster, "b", 2) == [groups is not None]
+
+    simulate(scenario, tmp_path)
+
+
+@both_ways
+def test_majority_that_was_only_cut_off_stops_when_the_network_heals(groups, tmp_path):
+    async def scenario(cluster):
+        await cluster.found({"a": [1, 2, 3]})
+        cluster.isolate(1)
+        cluster.kill(1)
+        recover(place(cluster, 1), groups)
+        await cluster.start(1)
+        await cluster.write("a")
+        await asyncio.sleep(60)
+        cluster.reconnect()
+        await asyncio.sleep(15)
+        assert await writes(cluster, "a", 1, 2, 3) == [True, False, False]
+
+    simulate(scenario, tmp_path)
+
+
+@both_ways
+def test_directory_that_release_0_18_has_recovered_stops_the_nodes_that_it_knows(groups, tmp_path):
+    async def scenario(cluster):
+        await cluster.found({"a": [1, 2, 3]})
+        await stop_all(cluster)
+        recover(place(cluster, 1), groups)
+        with changing(place(cluster, 1)) as store, store.transaction(sync=True) as transaction:
+            table = json.loads(transaction.nodes)
+            del table["superseded" if groups else "left"]
+            transaction.nodes = json.dumps(table)
+        await cluster.start(1, 2, 3)
+        await asyncio.sleep(10)
+        await stop_all(cluster)
+        await cluster.start(2, 3)
+        assert await writes(cluster, "a", 2, 3) == [False, False]
 
     simulate(scenario, tmp_path)
 
