@@ -17,6 +17,9 @@ from typing import Any, Final, Protocol
 
 from pyraft.host.errors import NewerVersionError
 
+REFUSED_UPGRADE: Final = b"\xffrefused "
+"""Begins a state machine's reply to an upgrade that it has not carried out. The reason follows."""
+
 _MAX_VERSION: Final = 2**63 - 1
 
 

@@ -19,8 +19,8 @@ class ResultError(HostError):
 class CommandError(HostError):
     """On every member, a command raised an exception that is not in its `raises=`.
 
-    The call was undone and has no effect. The nodes have logged the traceback. Add a corrected command with
-    `since=`. If you change this one or its `raises=` in a rolling deploy, the same call stops the old nodes.
+    The call was undone and has no effect. The nodes have logged the traceback. Correct the command, and
+    deploy that like any other edit.
     """
 
 

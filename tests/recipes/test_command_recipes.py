@@ -3,8 +3,7 @@
 A test takes the printed code where there is some. Where the advice is prose, a variant that ignores it shows the harm.
 """
 
-import asyncio
-from contextlib import suppress
+from contextlib import nullcontext
 from enum import Enum
 
 import pytest
@@ -14,31 +13,30 @@ from record_kinds import array_like, by_name, named_tuple
 from service_steps import deploy, only_node
 
 from pyraft.host import NewerVersionError
-from pyraft.service import CommandError, NotServedError, Service, State, command, query
+from pyraft.service import CommandError, NotServedError, Service, State, VersionError, command, query
 from rafttest.service import run, start_cluster
 
 pytestmark = pytest.mark.slow
 
 
-# -- the code that a replay uses
+# -- edits
 
 
 ONE_CUP = "msgspec.field(default_factory=lambda: {'cup': 1})"
 
 
 @pytest.mark.parametrize(
-    ("old", "new", "outcome"),
+    ("old", "new"),
     [
-        pytest.param("(State):\n", "(State):\n    notes: str = ''\n", {"tea": 100}, id="a new field"),
-        pytest.param("    @migration(2)\n", "", {}, id="a deleted migration"),
-        pytest.param("stock, 100", "stock, 120", {"tea": 120}, id="a constant"),
-        pytest.param("{}\n    prices", f"{ONE_CUP}\n    prices", {"cup": 100, "tea": 100}, id="a default"),
-        pytest.param("(raises=KeyError)", "", KeyError, id="raises"),
-        pytest.param("    @command(raises=KeyError)\n", "", NewerVersionError, id="a deleted command"),
-        pytest.param("count: int", "count: bool", NewerVersionError, id="a type"),
+        pytest.param("    @migration(2)\n", "", id="a deleted migration"),
+        pytest.param("stock, 100", "stock, 120", id="a constant"),
+        pytest.param("{}\n    prices", f"{ONE_CUP}\n    prices", id="a default"),
+        pytest.param("(raises=KeyError)", "", id="raises"),
+        pytest.param("    @command(raises=KeyError)\n", "", id="a deleted command"),
+        pytest.param("count: int", "count: bool", id="a type"),
     ],
 )
-def test_restart_keeps_the_prices_only_if_nothing_that_the_replay_uses_has_changed(old, new, outcome):
+def test_edit_is_refused_after_a_kill_and_keeps_the_prices_after_an_orderly_stop(old, new):
     first, second, third = shop(1), shop(2), shop(2, (old, new))
 
     async def main():
@@ -46,33 +44,15 @@ def test_restart_keeps_the_prices_only_if_nothing_that_the_replay_uses_has_chang
         await nodes[1].call(first.Shop.add, "tea", 3)
         with pytest.raises(KeyError):
             await nodes[1].call(first.Shop.remove, "coffee")
-        await deploy(nodes, second.app)
+        await nodes.deploy(second.app, kill=True)
         await nodes[1].upgrade()
-        assert await nodes[1].call(second.Shop.price_list) == {"tea": 100}
-        try:
-            await deploy(nodes, third.app)
-        except (KeyError, NewerVersionError) as error:
-            return type(error)
+        with pytest.raises(NewerVersionError):
+            await nodes.deploy(third.app, kill=True)
+        await nodes[1].restart(second.app)
+        await nodes.deploy(third.app)
         return await nodes[1].call(third.Shop.price_list)
 
-    assert run(main()) == outcome
-
-
-def test_migration_that_is_added_to_an_active_version_runs_only_on_nodes_without_a_snapshot():
-    first, second, third = shop(1), shop(2, ("    @migration(2)\n", "")), shop(2)
-
-    async def main():
-        nodes = await start_cluster(first.app, size=2, replay=False)
-        await nodes[1].call(first.Shop.add, "tea", 3)
-        await deploy(nodes, second.app)
-        await nodes[1].upgrade()
-        await nodes[1].run(nodes[1].node.group.snapshot())
-        await deploy(nodes, third.app)
-        assert [node.state(third.Shop).prices for node in nodes] == [{}, {"tea": 100}]
-        for node in nodes:
-            node.kill()
-
-    run(main())
+    assert run(main()) == {"tea": 100}
 
 
 UNDECLARED = ("(raises=KeyError)", "")
@@ -87,26 +67,23 @@ NEW_COMMAND = """    @command(since=2, raises=KeyError)
 
 
 @pytest.mark.parametrize(
-    ("edits", "stopped"),
+    ("edits", "error"),
     [
-        ([UNDECLARED, ("    @query\n", NEW_COMMAND)], []),
-        ([], [2, 3]),
-        ([UNDECLARED, ("pop(item", "pop(item, 0")], [2, 3]),
+        ([UNDECLARED, ("    @query\n", NEW_COMMAND)], CommandError),
+        ([], VersionError),
+        ([UNDECLARED, ("pop(item", "pop(item, 0")], VersionError),
     ],
     ids=["a new command", "declared in place", "corrected in place"],
 )
-def test_call_that_fails_during_a_rolling_deploy_stops_the_old_nodes_if_the_command_has_changed(edits, stopped):
+def test_call_that_would_fail_during_the_rolling_deploy_of_a_correction_stops_no_node(edits, error):
     old, new = shop(1, UNDECLARED), shop(1, *edits)
 
     async def main():
         nodes = await start_cluster(old.app, replay=False)
         await deploy([nodes[1]], new.app)
-        with suppress(KeyError, CommandError, NotServedError):
+        with pytest.raises(error):
             await nodes[1].call(new.Shop.remove, "coffee")
-        await asyncio.sleep(20)
-        assert [node.id for node in nodes if node.failure] == stopped
-        for node in nodes:
-            node.kill()
+        assert await nodes[1].call(new.Shop.add, "tea", 1) == 1
 
     run(main())
 
@@ -129,22 +106,20 @@ def till(kind):
     return Till
 
 
-@pytest.mark.parametrize("has_snapshot", [False, True], ids=["from the log", "from a snapshot"])
-@pytest.mark.parametrize(("kind", "total"), [(by_name, 250), (array_like, 7), (named_tuple, 7)])
-def test_restart_swaps_the_values_of_reordered_fields_unless_they_are_stored_by_name(kind, total, has_snapshot):
+@pytest.mark.parametrize("kind", [by_name, array_like, named_tuple])
+def test_snapshot_loads_with_reordered_fields_only_if_they_are_stored_by_name(kind):
     line = kind("sold cents")
     old, new = till(line), till(kind("cents sold"))
 
     async def main():
         node = await only_node(old)
         await node.call(old.add, line(sold=7, cents=250))
-        if has_snapshot:
-            await node.run(node.node.group.snapshot())
         await node.stop()
-        await node.restart(Service(new))
-        return await node.call(new.total)
+        with nullcontext() if kind is by_name else pytest.raises(NewerVersionError, match="the position of"):
+            await node.restart(Service(new))
+            assert await node.call(new.total) == 250
 
-    assert run(main()) == total
+    run(main())
 
 
 def numbers(kind):
@@ -210,20 +185,20 @@ SIZE, BOX = sizes("small large"), box("width height")
     [
         (SIZE, SIZE.large, lambda size: size.name, sizes("small large medium"), sizes("small medium large")),
         (BOX, BOX(1, 2), lambda box: str(box.height), box("width height depth"), box("width depth height")),
-        (float, 1, str, float | None, float | int),
     ],
-    ids=["enum value", "field", "member of a union"],
+    ids=["enum value", "field"],
 )
-def test_restart_keeps_earlier_calls_only_if_an_addition_keeps_their_meaning(old, value, describe, right, wrong):
+def test_addition_is_refused_unless_earlier_calls_keep_their_meaning(old, value, describe, right, wrong):
     async def survives(new):
         before, after = journal(old, describe), journal(new, describe)
-        node = await only_node(before)
-        acknowledged = await node.call(before.add, value)
-        await node.restart(Service(after))
-        return await node.call(after.read) == acknowledged
+        nodes = await start_cluster(Service(before), size=1, replay=False)
+        acknowledged = await nodes[1].call(before.add, value)
+        await nodes.deploy(Service(after), kill=True)
+        return await nodes[1].call(after.read) == acknowledged
 
     assert run(survives(right))
-    assert not run(survives(wrong))
+    with pytest.raises(NewerVersionError, match="differs in the field"):
+        run(survives(wrong))
 
 
 # -- a command that fails
@@ -258,7 +233,7 @@ def test_correction_after_a_voter_is_lost_keeps_earlier_calls_only_if_it_keeps_t
         with pytest.raises(NotServedError):
             await leader.call(faulty.split, 1, 0)
         for node in (follower, leader):
-            await node.restart(Service(corrected))
+            await node.restart(Service(corrected, same_effect_as=[Service(faulty).code_id]))
         return await nodes.client(Service(corrected)).call(corrected.split, 3, 1)
 
     assert run(main()) == kept
@@ -270,15 +245,16 @@ def test_call_that_succeeded_on_another_member_survives_only_with_the_code_of_th
             raise KeyError(cents)
 
     right, faulty = ledger(lambda *_: False), ledger(fail_if_negative)
+    stated = [Service(right).code_id]
 
     async def main(corrected):
         nodes = await start_cluster(Service(right), replay=False)
         leader, (follower, _) = await nodes.leader(), await nodes.followers()
-        await follower.restart(Service(faulty))
+        await follower.restart(Service(faulty, same_effect_as=stated))
         await follower.call(faulty.split, 0, 1)
         await leader.call(right.split, -4, 2)
         await nodes.until(lambda: follower.failure is not None)
-        await follower.restart(Service(corrected))
+        await follower.restart(Service(corrected, same_effect_as=[*stated, Service(faulty).code_id]))
         return await follower.call(corrected.split, 3, 1)
 
     assert run(main(right)) == [0, -2, 3]

@@ -1,4 +1,4 @@
-"""Today's code acts on what a release has noted at a stop or a recovery: `last-stop`, and the dropped nodes."""
+"""Today's code opens what a release has noted at a stop or a recovery: `last-stop`, and the dropped nodes."""
 
 import asyncio
 import json
@@ -6,7 +6,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from released_code import NEWEST, TODAY, V0_18, cases_since, run
+from released_code import TODAY, V0_18, cases_since, run
 from waiting import until
 
 from examples.large_state import Words
@@ -19,15 +19,12 @@ pytestmark = pytest.mark.long
 SHOP = Path(__file__).parent / "programs" / "restarted_shop.py"
 
 
-@pytest.mark.parametrize("percent", [19, 21])
-@pytest.mark.parametrize(("writer", "reader"), [*cases_since(V0_18, TODAY), (TODAY, NEWEST)])
-def test_last_stop_of_another_version_shows_a_changed_command_and_only_that(tmp_path, writer, reader, percent):
+@pytest.mark.parametrize("release", cases_since(V0_18))
+def test_service_opens_beside_the_file_last_stop(tmp_path, release):
     address = f"127.0.0.1:{free_ports(1)[0]}"
-    assert run(writer, SHOP, tmp_path, 19, address) == "tax 19\n"
-    assert (tmp_path / "1" / "last-stop").exists()
-    *logged, printed = run(reader, SHOP, tmp_path, percent, address).splitlines()
-    assert printed == f"tax {2 * percent}"
-    assert ["this start has changed Shop.tax," in line for line in logged] == [True] * (percent != 19)
+    assert run(release, SHOP, tmp_path, address) == "tax 19\n"
+    assert (tmp_path / "1" / "last-stop").exists() == (release == V0_18)
+    assert run(TODAY, SHOP, tmp_path, address) == "tax 38\n"
 
 
 WRITE = """if True:

@@ -1,4 +1,4 @@
-"""`restarted_shop.py FOLDER PERCENT ADDRESS...` starts a node for each address, sells once, and prints the tax."""
+"""`restarted_shop.py FOLDER ADDRESS...` starts a node for each address, sells once, and prints the tax."""
 
 import asyncio
 import logging
@@ -7,7 +7,7 @@ from pathlib import Path
 
 from pyraft.service import Service, Settings, State, command
 
-FOLDER, PERCENT, *ADDRESSES = sys.argv[1:]
+FOLDER, *ADDRESSES = sys.argv[1:]
 
 
 class Shop(State):
@@ -15,7 +15,7 @@ class Shop(State):
 
     @command
     def sell(self) -> int:
-        self.tax += int(PERCENT)
+        self.tax += 19
         return self.tax
 
 

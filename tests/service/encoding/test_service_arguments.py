@@ -99,20 +99,23 @@ async def test_a_leader_on_older_code_raises_version_error_for_an_argument_with_
         await nodes.client(service).call(desk.add, [NOTED(1, "gift")])
 
 
-async def test_replaying_a_renamed_argument_field_fails_and_a_removed_one_logs_a_warning(raft_cluster, caplog):
+async def test_replaying_a_renamed_argument_field_or_a_removed_one_fails_unless_it_has_its_default(
+    raft_cluster, caplog
+):
     desk, service = program(NOTED)
     node = (await raft_cluster(service, size=1, replay=False))[1]
     await node.call(desk.add, [NOTED(1)])
     await node.restart(program(order(remark="none"))[1])
-    await node.restart(service)
-    for _ in range(2):
-        await node.call(desk.add, [NOTED(2, "gift")])
-    await node.stop()
-    with pytest.raises(NewerVersionError, match="no field 'note'; was it renamed to remark"):
-        await node.restart(program(order(remark="none"))[1])
     caplog.clear()
     await node.restart(program(order())[1])
     assert caplog.text.count("dropped here: Order has no field 'note'") == 1
+    await node.restart(service)
+    for _ in range(2):
+        await node.call(desk.add, [NOTED(2, "gift")])
+    with pytest.raises(NewerVersionError, match="no field 'note'; was it renamed to remark"):
+        await node.restart(program(order(remark="none"))[1])
+    with pytest.raises(NewerVersionError, match="Order has no field note"):
+        await node.restart(program(order())[1])
 
 
 @dataclass
@@ -212,18 +215,18 @@ async def test_a_service_without_a_state_class_refuses_to_start_on_stored_state(
 
 
 @pytest.mark.slow
-async def test_a_call_that_lacks_a_new_field_with_a_random_default_is_refused(raft_cluster, caplog):
+async def test_a_call_that_lacks_a_new_field_with_a_random_default_is_refused(raft_cluster):
     stamped = make_dataclass("Order", [("id", int), ("key", UUID, field(default_factory=uuid4))])
     (desk, old), (new_desk, new) = program(plain := order()), program(stamped)
     nodes = await raft_cluster(old, size=1, replay=False)
     await nodes[1].call(desk.add, [plain(1)])
-    await nodes[1].stop()
+    await nodes[1].version()
     with pytest.raises(NewerVersionError, match=r"lacks values\[\]\.key, whose default differs"):
         await nodes[1].restart(new)
     await nodes[1].restart(old)
-    await nodes[1].run(nodes[1].node.group.snapshot())
-    await nodes[1].restart(new)
-    assert "Desk.values[].key gets another value each time" in caplog.text
+    with pytest.raises(NewerVersionError, match=r"Desk\.values\[\]\.key gets another value each time"):
+        await nodes.deploy(new)
+    nodes = await raft_cluster(new, size=1, replay=False)
     with pytest.raises(VersionError, match="whose default differs"):
         await nodes.client(old).call(desk.add, [plain(2)])
-    assert await nodes[1].call(new_desk.add, [stamped(3)]) == 2
+    assert await nodes[1].call(new_desk.add, [stamped(3)]) == 1

@@ -1,0 +1,66 @@
+"""Describes what stored bytes leave to the classes that load them, so that other classes cannot misread a snapshot."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from typing import Any, get_type_hints
+
+import msgspec
+from msgspec import inspect as info
+from msgspec.msgpack import decode, encode
+
+from pyraft.service.encoding.dropped_fields import default_mark, stored_names
+from pyraft.service.encoding.value_types import NOT_ENCODED, default_of, records_in, types_in
+from pyraft.service.statemachine.code import Parts, short_hash
+
+
+def meaning_of(state: type) -> Parts:
+    """Return a hash for each value of an enum, each field that is stored by position, and each omitted default."""
+    found: dict[str, set[bytes]] = {}
+    for kind in types_in(state):
+        for name, meaning in _meanings(kind):
+            found.setdefault(name, set()).add(encode(meaning))
+    return {name: short_hash(encode(sorted(found[name]))) for name in sorted(found)}
+
+
+def _meanings(kind: Any) -> Iterator[tuple[str, object]]:
+    if isinstance(kind, info.EnumType):
+        yield from ((f"the value of {kind.cls.__name__}.{one.name}", one.value) for one in kind.cls)
+    elif isinstance(kind, info.NamedTupleType | info.StructType):
+        omits_defaults = isinstance(kind, info.StructType) and kind.cls.__struct_config__.omit_defaults
+        for position, field in enumerate(kind.fields):
+            if getattr(kind, "array_like", True):
+                yield f"the position of {kind.cls.__name__}.{field.name}", position
+            if omits_defaults and (forms := _encoded_default(field)):
+                yield f"the default of {kind.cls.__name__}.{field.name}", forms[0]
+
+
+def defaults_of(state: Any, others: Iterable[Any]) -> list[bytes]:
+    """Return the `default_mark` of each field of the class `state`, and of the records within it and `others`.
+
+    A mark names its class only if another class has that field with another default, so that classes can be renamed.
+    """
+    by_field: dict[str, dict[str, frozenset[bytes]]] = {}
+    for kind, record in (pair for one in (state, *others) for pair in records_in(one).items()):
+        for name, field in stored_names(record).items():
+            forms = _encoded_default(field, getattr(state(), field.name) if kind is state else msgspec.NODEFAULT, kind)
+            by_field.setdefault(name, {})[kind.__name__] = frozenset(forms)
+    marks = {
+        default_mark(owner if len({*by_class.values()}) > 1 else "", name, form)
+        for name, by_class in by_field.items()
+        for owner, forms in by_class.items()
+        for form in forms
+    }
+    return sorted(marks)
+
+
+def _encoded_default(field: info.Field, default: object = msgspec.NODEFAULT, owner: Any = None) -> list[bytes]:
+    """Return a field's fixed default, encoded as it is written, and as `owner` loads it: 0 may become 0.0."""
+    default = default_of(field) if default is msgspec.NODEFAULT else default
+    forms: list[bytes] = []
+    with suppress(*NOT_ENCODED, NameError, KeyError):
+        forms.append(encode(default))
+        if owner is not None:
+            forms.append(encode(decode(forms[0], type=get_type_hints(owner)[field.name])))
+    return forms
