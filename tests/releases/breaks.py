@@ -41,7 +41,7 @@ UNEXPORTED: dict[str, str] = {
     "pyraft.host.backup": "SetWriter save_archive",
     "pyraft.host.conversion": "CONVERSION_FILE CONVERTED first_members is_converted write_groups",
     "pyraft.host.support": """
-        FailedRequestError HELLO_BYTES Kind Lane MAX_ANSWER_BYTES QuietLog TcpServer abort crc32
+        FailedRequestError HELLO_BYTES Kind LATE_MILLISECONDS Lane MAX_ANSWER_BYTES QuietLog TcpServer abort crc32
         decode_hello differing_from directory_of disk_space errno_of has_log is_of_disk kind_of
         needing_thread open_files_limit open_store outlive quorum_against refuse_traces remove remove_tree report_crash
         run_main split_frame to_thread
@@ -109,6 +109,10 @@ _OWN_LOOP, _SHORT_NODE, _ON_SQLITE = "examples/own_loop", "examples/maelstrom_no
 _INIT = '{"src": "c1", "dest": "n1", "body": {"type": "init", "msg_id": 1, "node_id": "n1", "node_ids": ["n1"]}}'
 
 UPGRADE_STEPS: list[UpgradeStep] = [
+    *(
+        UpgradeStep(f"docs/service/{page}.md", ", strict=True)", ")", "keyword argument 'strict'", f"python {program}")
+        for page, program in (("tables", "data.py"), ("changing-a-model", "model.py"), ("fastapi", "data.py"))
+    ),
     UpgradeStep(
         "docs/short-loops.md",
         *_DURABLE,

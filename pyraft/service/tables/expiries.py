@@ -5,42 +5,32 @@ A key's expiry changes only with its revision, so the commit's validation also c
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterable, Mapping
 from types import EllipsisType
 
-from pyraft.service.calls.lease_time import milliseconds
 from pyraft.service.kv.expiry import KEEP, Keep
+from pyraft.service.store.commits import Write
 
 Ttl = float | Keep | EllipsisType | None
 """The `ttl` of a transaction's write. The ellipsis means that the caller has not passed one."""
 
 
-def length_of(ttl: Ttl) -> int:
-    """Return the milliseconds of the lease that `ttl` begins, or 0 for none. Raises TypeError and ValueError."""
-    return 0 if ttl is ... or ttl is None or ttl is KEEP else milliseconds("ttl", ttl)
-
-
 class Expiries:
-    """What an attempt knows about the expiry of keys, and what its writes say about it."""
+    """What an attempt knows about the expiry of keys, and what its writes say about it.
 
-    __slots__ = ("_dropped", "_kept", "_seen", "_stated", "_stored")
+    Most attempts meet no expiry and have no such object. `writes` are those made before it was needed.
+    """
 
-    def __init__(self) -> None:
-        self._stored: dict[str, bool] = {}
-        """For each fetched key, whether it expires. A key is absent if its node could not tell."""
-        self._stated: dict[str, int] = {}
-        """The length of the last lease that a write has stated for a key; 0 for `ttl=None`."""
+    def __init__(self, writes: Mapping[str, Write]) -> None:
+        self.expiring: set[str] = set()
+        """The fetched keys that expire."""
+        self.is_complete = True
+        """False if a node has answered that cannot tell which keys expire."""
+        self._stated = {key: length for key, (value, length, _) in writes.items() if value is not None}
+        """The length of the last lease that a write has given a key; 0 for none."""
         self._seen: set[str] = set()
-        """The keys that the transaction's function has read."""
         self._kept: set[str] = set()
         self._dropped: set[str] = set()
-
-    def note_fetched(self, keys: list[str], expiring: list[str]) -> None:
-        """Note that, of the stored `keys`, only the `expiring` ones expire."""
-        for key in keys:
-            self._stored[key] = False
-        for key in expiring:
-            self._stored[key] = True
 
     def note_reads(self, keys: Iterable[str]) -> None:
         """Note that the transaction's function has read `keys`."""
@@ -53,7 +43,7 @@ class Expiries:
             if key in self._stated:
                 return self._stated[key]
             self._kept.add(key)
-        elif ttl is ... and key in self._seen and self._stated.get(key, self._stored.get(key)):
+        elif ttl is ... and key in self._seen and self._stated.get(key, key in self.expiring):
             self._dropped.add(key)
         else:
             self._stated[key] = length
@@ -73,6 +63,6 @@ class Expiries:
                 "seconds of a new one"
             )
 
-    def keys_to_keep(self) -> set[str]:
+    def keys_to_keep(self, fetched: Container[str]) -> set[str]:
         """Return the written keys whose stored lease must stay, except those that are known to have none."""
-        return self._kept and {key for key in self._kept if self._stored.get(key, True)}
+        return {key for key in self._kept if key in self.expiring or key not in fetched or not self.is_complete}

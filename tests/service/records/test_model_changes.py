@@ -184,9 +184,10 @@ def test_overwriting_a_record_that_the_class_cannot_read_is_refused_if_no_other_
     table = Table("t/", define(id=int, first=str))
 
     async def write(tx):
+        await tx.get(Table("t/", define(id=int, name=str)), "b")
         tx.set(table, "a", table.type(id=1, first="Ada"))
 
-    assert outcome(write, {"a": {"id": 1, "name": "Ada L"}}).fields == ("name",)
+    assert outcome(write, {key: {"id": 1, "name": "Ada L"} for key in "ab"}).fields == ("name",)
 
 
 @each_kind

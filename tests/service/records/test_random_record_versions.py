@@ -212,7 +212,8 @@ class Application:
             states = [records for records in (seen, self.records) if self._meets_unknown(step, records)]
             assert states, "refused, though no record has an unknown field"
             writes_copies = step.form != "read" or not all(one.is_mutable for one in self.shape.shared_shapes())
-            assert writes_copies and not step.is_stated, "refused, though it is certain where the fields belong"
+            assert writes_copies, "refused, though only objects that were read are written"
+            assert not step.is_stated, "refused, though the program has stated where the fields belong"
 
     def _meets_unknown(self, step, records):
         return any(has_unknown(self.shape, record, step.version) for record in touched(step, records))

@@ -62,7 +62,6 @@ FIELDS = {
     "large int as float": (struct(float), 2**60 + 1),
     "float as decimal": (struct(Decimal), 0.5),
     "list as set": (attrs_class(set[int]), [3, 1, 3]),
-    "order of a list": (struct(set[int]), [3, 1]),
     "omit_defaults": (struct(Sparse), {"tries": 3}),
     "omit_defaults by position": (struct(SparseArray), ["a", 3]),
     "another spelling": (struct(Camel), {"unit_price": 2**60 + 1}),
@@ -89,6 +88,20 @@ def test_a_field_stays_as_it_was_stored_when_another_is_changed(kind, stored, in
                 await node.table(table).set("a", row)
 
     assert outcome(calls_visit, {"a": {"visits": 0, "value": stored}}) == {"a": {"visits": 2, "value": stored}}
+
+
+@pytest.mark.parametrize(
+    ("kind", "stored"), [(set[int], [3, 1]), (float, 3), (dict[str, set[int]], {"a": [3, 1]}), (list[float], [1, 2.5])]
+)
+def test_a_transaction_keeps_the_order_of_an_unchanged_set_and_an_int_in_a_float_field(kind, stored):
+    table = Table("t/", struct(kind))
+
+    async def visit(tx):
+        row = await tx.get(table, "a")
+        row.visits += 1
+        tx.set(table, "a", row)
+
+    assert repr(outcome(visit, {"a": {"visits": 0, "value": stored}})["a"]) == repr({"visits": 1, "value": stored})
 
 
 def test_a_changed_field_is_written_in_the_form_of_the_model():
