@@ -48,21 +48,18 @@ def test_state_that_is_synced_after_a_failed_sync_stays(rows, row_bytes):
     PowerCuts(check).after_each("failed sync", partial(apply, rows, b"x" * row_bytes), then=partial(apply, 1, b""))
 
 
-def apply_and_close(synchronous, root):
+def apply_and_close(root):
     class Tuned(Rows):
         def set_up_connection(self, connection):
-            connection.execute(f"PRAGMA synchronous={synchronous}")
+            connection.execute("PRAGMA synchronous=OFF")
 
     with closing(Tuned(root / "state")) as machine:
         machine.apply([Request(1, 1, b"")])
         machine.save(b"1")
 
 
-def test_state_survives_a_power_failure_while_it_closes_only_if_synchronous_stays_on():
-    cuts = PowerCuts(check, prepare=lambda root: Rows(root / "state").close())
-    cuts.during(partial(apply_and_close, "NORMAL"))
-    with pytest.raises(AssertionError, match=r"assert (0 == 1|1 == 0)"):  # The rows and the saved index disagree.
-        cuts.during(partial(apply_and_close, "OFF"))
+def test_state_survives_a_power_failure_while_it_closes_although_synchronous_is_turned_off():
+    PowerCuts(check, prepare=lambda root: Rows(root / "state").close()).during(apply_and_close)
 
 
 @pytest.fixture
