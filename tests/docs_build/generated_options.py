@@ -2,6 +2,7 @@
 
 import ast
 import inspect
+from dataclasses import MISSING
 from enum import Enum
 from functools import partial
 from itertools import pairwise
@@ -16,6 +17,11 @@ def _documented(cls):
     for field, text in pairwise(definition.body):
         if isinstance(field, ast.AnnAssign | ast.Assign) and isinstance(text, ast.Expr):
             yield field, inspect.cleandoc(text.value.value)
+
+
+def _has_default(cls, field):
+    declared = cls.__dataclass_fields__[field.target.id]
+    return declared.default is not MISSING or declared.default_factory is not MISSING
 
 
 def _default(cls, field):
@@ -44,7 +50,7 @@ def options(cls, *, corrections=False):
     for field, text in _documented(cls):
         if _is_correction(cls, field.target.id) != corrections:
             continue
-        default = f"Default: `{_default(cls, field)}`." if field.value else "Required."
+        default = f"Default: `{_default(cls, field)}`." if _has_default(cls, field) else "Required."
         name = f"{cls.__name__}.{field.target.id}"
         sections.append(f"### `{name}`\n\nType: `{ast.unparse(field.annotation)}`. {default}\n\n{text}")
     return "\n\n".join(sections)

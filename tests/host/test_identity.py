@@ -105,9 +105,11 @@ def test_founder_with_another_member_list_or_cluster_name_is_refused(
     async def scenario() -> None:
         nodes = Cluster(tmp_path)
         try:
-            for id in (1, 2):
+            for id in (1, 2, 3):
                 await nodes.start(id, "main")
             assert await nodes.group(1).propose(b"x") == b"1"
+            await nodes.stop(3)
+            shutil.rmtree(tmp_path / "3")
             await nodes.start(3, "main", **prepare(nodes, free_addresses(1)))
             await until(lambda: sum(reason in record.message for record in caplog.records) >= 2)  # on both sides
             await asyncio.sleep(30 * TICK)

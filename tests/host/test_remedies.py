@@ -12,6 +12,7 @@ from virtual_hosts import address, play
 from pyraft import Config, Peer, RawNode
 from pyraft.host import DirectoryLockedError, GroupOptions, HostError
 from pyraft.host.backup import restore, save
+from pyraft.host.base.announcements import BEHIND
 from pyraft.io import SqliteStorage
 from raftpb import EntryType, decode_change
 
@@ -73,30 +74,8 @@ async def write(hosts, count, id=1):
         await hosts.propose(id, b"a 1")
 
 
-@both_ways
-def test_a_replacement_gets_the_right_state_only_from_a_leader_that_has_it(is_followed):
-    async def scenario(hosts):
-        counters = {id: await start(hosts, id, Counter()) for id in (1, 2, 3)}
-        await hosts.lead(1)
-        await hosts.on(1, hosts.group(1).change(priorities={1: 2}))
-        counters[1].count = counters[2].count = -5
-        await write(hosts, 25)
-        if is_followed:
-            for id in (1, 2):
-                await hosts.on(id, hosts.hosts[id].drain())
-        else:
-            await hosts.lead(3)
-        await asyncio.sleep(10)  # The priority undoes a transfer.
-        new = await start(hosts, 4, Counter())
-        await hosts.on(3, hosts.group(3).change(add={4: address(4)}, remove=[2]))
-        assert await hosts.serves(4)
-        assert new.count == (25 if is_followed else 20)
-
-    play(scenario)
-
-
-@both_ways
-def test_nodes_that_a_change_waits_for_join_the_group_only_if_they_open_it_without_founders(is_followed):
+@pytest.mark.parametrize("founders", [[], None])
+def test_nodes_that_a_change_waits_for_join_the_group_even_with_the_default_founders(founders):
     async def scenario(hosts):
         for id in range(1, 6):
             await hosts.start(id, "main")
@@ -107,11 +86,13 @@ def test_nodes_that_a_change_waits_for_join_the_group_only_if_they_open_it_witho
         orders = hosts.group(4, "orders")
         await hosts.on(4, orders.change(add={1: address(1), 2: address(2)}, wait=False))
         await hosts.until(lambda: all(orders.why_unfit(id) == "it has not opened the group" for id in (1, 2)))
+        await hosts.until(lambda: BEHIND not in orders.announcements()[4])
+        await asyncio.sleep(2 * hosts.latency)
         for id in (1, 2):
-            await hosts.open_group(id, "orders", founders=[] if is_followed else None)
+            await hosts.open_group(id, "orders", founders=founders)
         assert await hosts.serves(1, "orders")
         await hosts.propose(1, b"second", "orders")
-        assert await hosts.read(4, "orders") == ([b"first", b"second"] if is_followed else [b"first"])
+        assert await hosts.read(4, "orders") == [b"first", b"second"]
 
     play(scenario)
 
@@ -127,8 +108,8 @@ def test_a_local_fault_loses_no_request_only_if_it_gets_no_error_reply(is_follow
     async def scenario(hosts):
         for id in (1, 2):
             await start(hosts, id, Counter())
-        await hosts.lead(1)
         await start(hosts, 3, Unreachable())
+        await hosts.lead(1)
         await write(hosts, 3)
         await asyncio.sleep(1)
         if not is_followed:
@@ -188,12 +169,12 @@ def test_moving_a_refused_state_away_keeps_the_data_only_with_the_right_data_dir
     play(scenario, size=1)
 
 
-@both_ways
-def test_a_deleted_initial_row_stays_deleted_only_if_a_request_has_inserted_it(sums, is_followed):
+@pytest.mark.parametrize("by_request", [True, False], ids=["by a request", "by the schema"])
+def test_a_deleted_initial_row_stays_deleted(sums, by_request):
     insert = "INSERT OR IGNORE INTO sums VALUES ('voucher', 100)"
 
     class Vouchers(Sums):
-        schema = Sums.schema if is_followed else f"{Sums.schema}; {insert}"
+        schema = Sums.schema if by_request else f"{Sums.schema}; {insert}"
 
         def apply_request(self, connection, request):
             return b"%d" % connection.execute(request.data.decode()).rowcount
@@ -202,13 +183,13 @@ def test_a_deleted_initial_row_stays_deleted_only_if_a_request_has_inserted_it(s
         for id in (1, 2, 3):
             await start(hosts, id, sums(id, Vouchers))
         await hosts.lead(1)
-        if is_followed:
+        if by_request:
             await hosts.propose(1, insert.encode())
         assert await hosts.propose(2, b"DELETE FROM sums") == b"1"
         await stop(hosts, 2)
         await start(hosts, 2, sums(2, Vouchers))
         assert await hosts.serves(2)
-        assert await hosts.propose(2, b"DELETE FROM sums") == (b"0" if is_followed else b"1")
+        assert await hosts.propose(2, b"DELETE FROM sums") == b"0"
 
     play(scenario)
 

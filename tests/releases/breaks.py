@@ -16,6 +16,7 @@ API: dict[str, str] = {
     "pyraft.host.Host.send_digest": "public object was removed",
     "pyraft.host.Host.set_peer": "public object was removed",
     "pyraft.host.Host.wake_group": "public object was removed",
+    "pyraft.host.HostOptions(data_dir)": "parameter default was changed",
     "pyraft.host.SqliteStateMachine.discard_unsaved": "public object was removed",
     "pyraft.host.durable_rocksdb.Pairs.discard_unsaved": "public object was removed",
     "pyraft.host.durable_rocksdb.RocksStateMachine.discard_unsaved": "public object was removed",
