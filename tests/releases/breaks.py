@@ -101,6 +101,7 @@ class UpgradeStep:
 
 
 _MISSING = "is missing or empty"
+_NO_DATA_DIR = "HostOptions needs data_dir"
 _BY_FLAG = '"--first-start" in sys.argv'
 _DURABLE = ('SqliteStorage(f"node-{id}.db")', f'SqliteStorage(f"node-{{id}}.db", create={_BY_FLAG})')
 _COUNTER = ('SqliteStorage("raft.db")', 'SqliteStorage("raft.db", create=first_start)')
@@ -110,6 +111,9 @@ _OWN_LOOP, _SHORT_NODE, _ON_SQLITE = "examples/own_loop", "examples/maelstrom_no
 _INIT = '{"src": "c1", "dest": "n1", "body": {"type": "init", "msg_id": 1, "node_id": "n1", "node_ids": ["n1"]}}'
 
 UPGRADE_STEPS: list[UpgradeStep] = [
+    UpgradeStep("docs/security.md", "    tls=secret,\n", "    tls=secret,\n    data_dir=None,\n", _NO_DATA_DIR),
+    UpgradeStep("docs/host/members.md", "node=2,", "node=2, data_dir=None,", _NO_DATA_DIR, "python grow.py"),
+    UpgradeStep("docs/host/state-machines.md", "node=1,", "node=1, data_dir=None,", _NO_DATA_DIR, "python visits.py"),
     *(
         UpgradeStep(f"docs/service/{page}.md", ", strict=True)", ")", "keyword argument 'strict'", f"python {program}")
         for page, program in (("tables", "data.py"), ("changing-a-model", "model.py"), ("fastapi", "data.py"))
