@@ -66,7 +66,9 @@ def test_initial_members_form_a_cluster_despite_different_spellings_of_a_peer_ur
 
 @pytest.mark.long
 @pytest.mark.extended
-def test_node_given_different_initial_members_logs_the_mismatch_and_joins_once_it_has_the_right_list(tmp_path: Path) -> None:
+def test_node_given_different_initial_members_logs_the_mismatch_and_joins_once_it_has_the_right_list(
+    tmp_path: Path,
+) -> None:
     async def scenario() -> None:
         with ClusterProcesses(tmp_path, 3, ["--tick-ms", "50"]) as cluster:
             urls = [node.peer_url for node in cluster.nodes.values()]

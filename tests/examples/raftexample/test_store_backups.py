@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import json
 import random
-import shutil
 import urllib.request
 from urllib.error import HTTPError
 
@@ -146,21 +145,16 @@ def test_revision_jumps_past_lost_writes_only_on_the_first_start_after_disaster_
     """The oldest format stands for a survivor whose writes came before the leader's entry that raises it."""
 
     def write(cluster):
-        assert ctl(cluster, "put", "a", "1")[0] == 0
-        return cluster.nodes[1].store.revision
+        return json.loads(ctl(cluster, "--json", "put", "a", "1")[1])["revision"]
 
     with monkeypatch.context() as patch:
         patch.setattr(formats, "COMMON", format)
-        with StoreCluster(tmp_path / "store", 1) as cluster:
+        with StoreCluster(tmp_path / "store", 3) as cluster:
             first = write(cluster)
-            directory = cluster.nodes[1].host.options.data_dir
             assert cluster.nodes[1].store.format == format
-    shutil.copytree(directory, tmp_path / "survivor")
-    with StoreCluster(tmp_path / "store", 1) as cluster:
-        lost = write(cluster)
-    shutil.rmtree(directory)
-    (tmp_path / "survivor").rename(directory)
-    recover(directory, groups=groups)
+            cluster.stop(1)
+            lost = write(cluster)
+    recover(tmp_path / "store" / "node-1", groups=groups)
     with StoreCluster(tmp_path / "store", 1) as cluster:
         recovered = write(cluster)
         assert ask(cluster, "PUT", "/a", {"If-Match": f'"{lost}"'}) == 412

@@ -8,16 +8,16 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
+from store_cluster import StoreCluster
 from store_node import run, serving
 from waiting import until
 
-from examples.raftexample import ctl, node
+from examples.raftexample import ctl
 from examples.raftexample.chaos.template import Template
 from examples.raftexample.client import Client, RefusedError, UnavailableError, UnknownOutcomeError
 from examples.raftexample.cluster_processes import ClusterProcesses
 from examples.raftexample.load import Load
 from examples.raftexample.node import EXIT_REFUSED
-from examples.raftexample.settings import parse
 from examples.raftexample.store import (
     NEWEST_FORMAT,
     Store,
@@ -205,23 +205,11 @@ def test_store_that_was_left_at_an_old_format_raises_it_and_keeps_its_keys(
 
 
 @pytest.mark.long
-def test_new_store_gets_the_common_format_although_an_initial_member_is_late(tmp_path: Path) -> None:
-    ports = ClusterProcesses(tmp_path, 3)
-    urls = ",".join(one.peer_url for one in ports.nodes.values())
-    flags = ["--cluster", urls, "--port", "0", "--tick-ms", "50"]
-    nodes = [node.Node(parse([*flags, "--id", str(id), "--data-dir", str(tmp_path / f"d{id}")])) for id in (1, 2)]
-
-    async def scenario() -> None:
-        await asyncio.gather(*(one.start() for one in nodes))
-        try:
-            await until(lambda: nodes[0].group.leader)
-            await nodes[0].group.propose(command(put(b"a", VALUE)))
-            await until(lambda: nodes[0].store.format == formats.COMMON)
-        finally:
-            await asyncio.gather(*(one.stop() for one in nodes))
-
-    with ports:
-        run(scenario())
+def test_new_store_gets_the_common_format_although_an_initial_member_has_stopped(tmp_path: Path) -> None:
+    with StoreCluster(tmp_path, 3) as cluster:
+        cluster.run(until(lambda: all(one.group.leader for one in cluster.nodes.values())))
+        cluster.stop(3)
+        cluster.run(until(lambda: cluster.nodes[1].store.format == formats.COMMON))
 
 
 @pytest.mark.slow
