@@ -98,6 +98,8 @@ class Reader(ExitStack):
             path = self.folder / block.title.removesuffix(" (changes)")
             path.write_text(patched(path.read_text(), self.here(block.code)))
             return
+        if block.title == "demo.py":  # Its Settings have no client port, so a node would refuse that variable.
+            self._environment.pop("PYRAFT_CLIENT_LISTEN", None)
         with (self.folder / block.title).open("a" if block.is_continued else "w") as file:
             file.write("\n\n" * block.is_continued + self.here(block.code))
 

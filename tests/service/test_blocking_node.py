@@ -95,6 +95,7 @@ def test_a_failed_start_raises_its_error_and_leaves_nothing_open(app, settings, 
     monkeypatch.setenv("PYRAFT_NODE", "first")
     with pytest.raises(SettingsError, match="PYRAFT_NODE"):
         BlockingNode(Service())
+    monkeypatch.delenv("PYRAFT_NODE")
     with socket.create_server(("127.0.0.1", 0)) as taken:
         clashing = replace(settings, client_listen=f"127.0.0.1:{taken.getsockname()[1]}")
         with pytest.raises(OSError):  # noqa: PT011 - Its text depends on the system.
