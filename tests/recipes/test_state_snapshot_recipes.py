@@ -4,6 +4,7 @@ A test takes the printed code where there is some. Where the advice is prose, a 
 """
 
 import asyncio
+from contextlib import nullcontext
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta, timezone
 from decimal import Decimal
@@ -143,7 +144,7 @@ def test_decimal_that_the_capture_turns_into_a_string_survives_only_if_the_diges
 
 
 @pytest.mark.parametrize("is_copy", [True, False], ids=["a copy", "the same object"])
-def test_restart_keeps_the_effect_of_a_command_only_if_no_object_is_stored_in_two_places(is_copy):
+def test_restart_keeps_the_effect_of_a_command_also_if_an_object_is_stored_in_two_places(is_copy):
     class Carts(State):
         carts: dict[str, list[str]] = {}  # noqa: RUF012
 
@@ -159,7 +160,7 @@ def test_restart_keeps_the_effect_of_a_command_only_if_no_object_is_stored_in_tw
 
     live = Carts()
     live.share()
-    assert (result_after_restart(Carts, Carts.share, Carts.add) == live.add()) == is_copy
+    assert result_after_restart(Carts, Carts.share, Carts.add) == live.add()
 
 
 @dataclass
@@ -195,8 +196,8 @@ def test_attribute_that_a_command_changes_survives_a_snapshot_only_as_a_field(ki
     assert run(main()) == kept
 
 
-@pytest.mark.parametrize(("is_utc", "day"), [(True, 2), (False, 1)], ids=["stored in UTC", "stored in local time"])
-def test_local_day_survives_a_snapshot_only_if_the_time_is_stored_in_utc(is_utc, day):
+@pytest.mark.parametrize("is_utc", [True, False], ids=["stored in UTC", "stored in local time"])
+def test_local_day_survives_a_restart_and_only_a_time_in_utc_gets_a_snapshot(is_utc):
     tokyo = timezone(timedelta(hours=9))
 
     class Till(State):
@@ -215,19 +216,20 @@ def test_local_day_survives_a_snapshot_only_if_the_time_is_stored_in_utc(is_utc,
     async def main():
         node = await only_node(Till)
         await node.call(Till.open, datetime(2027, 1, 1, 20, tzinfo=UTC))
-        await take_snapshot(node)
+        with nullcontext() if is_utc else pytest.raises(NotServedError, match="has a time zone"):
+            await take_snapshot(node)
         assert await node.call(Till.sell) == [2]
         await node.restart()
         return await node.call(Till.sell)
 
-    assert run(main()) == [day, day]
+    assert run(main()) == [2, 2]
 
 
 @pytest.mark.parametrize(
     ("annotation", "stored", "is_kept"),
-    [(Decimal, Decimal, True), (Decimal, int, False), (float, float, True), (float, int, False)],
+    [(Decimal, Decimal, True), (Decimal, int, True), (float, float, True), (float, int, False)],
 )
-def test_restart_keeps_a_result_only_if_a_whole_number_is_stored_with_the_annotated_type(annotation, stored, is_kept):
+def test_restart_keeps_a_result_unless_an_int_is_stored_as_a_float(annotation, stored, is_kept):
     class Account(State):
         balance: annotation | None = None
         halves: list[str] = []  # noqa: RUF012
@@ -248,7 +250,9 @@ def test_restart_keeps_a_result_only_if_a_whole_number_is_stored_with_the_annota
     async def main():
         node = (await start_cluster(Service(Account), size=1, replay=False))[1]
         await node.call(Account.owe, 7)
-        await node.run(node.node.group.snapshot())
+        is_refused = (annotation, stored) == (Decimal, int)
+        with pytest.raises(NotServedError, match="comes back as Decimal") if is_refused else nullcontext():
+            await take_snapshot(node)
         acknowledged = await node.call(Account.split)
         await node.restart()
         return await node.call(Account.read) == acknowledged
@@ -286,7 +290,7 @@ def test_value_that_a_snapshot_would_change_survives_only_a_correction_that_keep
         await node.call(old.put, Decimal("2.5"))
         with pytest.raises(NotServedError, match="a snapshot would change the state"):
             await node.run(node.node.group.snapshot())
-        await node.restart(Service(new))
+        await node.restart(Service(new, same_effect_as=[Service(old).code_id]))
         return await node.call(new.read)
 
     assert run(main()) == price

@@ -103,19 +103,18 @@ async def test_replaying_a_renamed_argument_field_or_a_removed_one_fails_unless_
     raft_cluster, caplog
 ):
     desk, service = program(NOTED)
-    node = (await raft_cluster(service, size=1, replay=False))[1]
-    await node.call(desk.add, [NOTED(1)])
-    await node.restart(program(order(remark="none"))[1])
+    nodes = await raft_cluster(service, size=1, replay=False)
+    await nodes[1].call(desk.add, [NOTED(1)])
+    await nodes.deploy(program(order(remark="none"))[1], kill=True)
     caplog.clear()
-    await node.restart(program(order())[1])
+    await nodes.deploy(program(order())[1], kill=True)
     assert caplog.text.count("dropped here: Order has no field 'note'") == 1
-    await node.restart(service)
-    for _ in range(2):
-        await node.call(desk.add, [NOTED(2, "gift")])
-    with pytest.raises(NewerVersionError, match="no field 'note'; was it renamed to remark"):
-        await node.restart(program(order(remark="none"))[1])
-    with pytest.raises(NewerVersionError, match="Order has no field note"):
-        await node.restart(program(order())[1])
+    await nodes.deploy(service, kill=True)
+    await nodes[1].call(desk.add, [NOTED(2, "gift")])
+    for kind, text in (order(remark="none"), "was it renamed to remark"), (order(), "Order has no field note"):
+        with pytest.raises(NewerVersionError, match=text):
+            await nodes.deploy(program(kind)[1], kill=True)
+        await nodes[1].restart(service)
 
 
 @dataclass
@@ -220,9 +219,8 @@ async def test_a_call_that_lacks_a_new_field_with_a_random_default_is_refused(ra
     (desk, old), (new_desk, new) = program(plain := order()), program(stamped)
     nodes = await raft_cluster(old, size=1, replay=False)
     await nodes[1].call(desk.add, [plain(1)])
-    await nodes[1].version()
     with pytest.raises(NewerVersionError, match=r"lacks values\[\]\.key, whose default differs"):
-        await nodes[1].restart(new)
+        await nodes.deploy(new, kill=True)
     await nodes[1].restart(old)
     with pytest.raises(NewerVersionError, match=r"Desk\.values\[\]\.key gets another value each time"):
         await nodes.deploy(new)

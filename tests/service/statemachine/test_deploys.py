@@ -222,7 +222,7 @@ async def test_edited_default_is_refused_after_a_kill_although_no_command_has_ru
     nodes = await raft_cluster(old.app, size=1, replay=False)
     await nodes[1].kv.set("any", 1)
     with pytest.raises(NewerVersionError, match="other code for a new state"):
-        await nodes[1].restart(new.app)
+        await nodes.deploy(new.app, kill=True)
     await nodes[1].restart(old.app)
     await nodes.deploy(new.app)
     assert nodes[1].state(new.Shop).limit == 10
@@ -302,7 +302,7 @@ async def test_calls_from_before_the_log_named_code_are_not_replayed_by_an_edit(
     await asyncio.sleep(1)
     await nodes[1].kv.set("any", 1)
     with pytest.raises(NewerVersionError, match="differs in PERCENT"):
-        await nodes[1].restart(new.app)
+        await nodes.deploy(new.app, kill=True)
 
 
 async def test_upgrade_is_refused_while_the_members_have_other_migrations(raft_cluster, load):
