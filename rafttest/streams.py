@@ -270,6 +270,7 @@ class _Journal:
 
 _QUICK: Final[dict[str, Any]] = {
     "data_dir": None,
+    "insecure": True,  # The caller chooses the address, and these hosts have no data of value.
     "tick_seconds": 0.03,
     "limits": Limits(first_retry_seconds=0.01, last_retry_seconds=0.05, refused_retry_seconds=0.05),
 }

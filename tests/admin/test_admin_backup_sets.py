@@ -117,3 +117,20 @@ def test_initial_member_that_was_removed_does_not_stop_backups(tmp_path):
             assert (await nodes.at(1, "backup", tmp_path / "set", "--all")).code == 0
 
     run(scenario())
+
+
+@pytest.mark.slow
+def test_backup_of_all_groups_warns_that_it_omits_the_groups_of_a_node_that_is_down(tmp_path):
+    async def scenario():
+        async with operated(tmp_path, "a") as nodes:
+            await nodes.open_group(3, "b", founders=[3])
+            await nodes.settle()
+            done = await nodes.at(1, "backup", tmp_path / "monday", "--all")
+            assert (done.code, "not reached" in done.err, len(verify_all(tmp_path / "monday"))) == (0, False, 2)
+            await nodes.stop(3)
+            await nodes.settle()
+            done = await nodes.at(1, "backup", tmp_path / "tuesday", "--all")
+            assert (done.code, "nodes 3 were not reached" in done.err) == (0, True)
+            assert [backup.group for backup in verify_all(tmp_path / "tuesday")] == ["a"]
+
+    run(scenario())

@@ -2,6 +2,9 @@
 
 import asyncio
 import socket
+from contextlib import nullcontext
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
 
 import msgspec
 import pytest
@@ -61,6 +64,25 @@ def test_node_port_is_refused_before_it_listens_also_with_other_streams_or_real_
     with pytest.raises(ValueError, match=r"node port .*HostOptions\(tls=Secret.*HostOptions\(insecure=True\)"):
         asyncio.run(Host.open(options(name), **given.get(how, {})))
     assert {*listening} <= {LOCAL}
+
+
+@pytest.mark.parametrize(("ip", "is_refused"), [(ALL, True), ("127.0.1.1", False), (None, False)])
+def test_custom_streams_are_refused_only_if_their_name_resolves_beyond_loopback(monkeypatch, ip, is_refused):
+    def look_up(name, port, *_, flags=0, **__):
+        if ip is None or flags & socket.AI_NUMERICHOST:
+            raise socket.gaierror(socket.EAI_NONAME, "unknown")
+        return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (ip, port))]
+
+    async def scenario():
+        server = Mock(address="name.test:1", close=AsyncMock())
+        streams = SimpleNamespace(connect=AsyncMock(), listen=AsyncMock(return_value=server))
+        named = HostOptions(cluster="c", node=1, data_dir=None, founders={1: server.address})
+        with pytest.raises(ValueError, match=r"node port 0\.0\.0\.0:1") if is_refused else nullcontext():
+            await (await Host.open(named, streams=streams)).close()
+        assert streams.listen.called != is_refused
+
+    monkeypatch.setattr(socket, "getaddrinfo", look_up)
+    asyncio.run(scenario())
 
 
 def test_client_and_admin_ports_of_a_host_with_a_secret_need_it_too(listening):

@@ -3,6 +3,7 @@
 import asyncio
 import errno
 import itertools
+import socket
 import subprocess
 import sys
 import tempfile
@@ -19,6 +20,19 @@ from rafttest.streams import CHECKS, check_streams
 
 ROOT = Path(__file__).parents[3]
 _PORTS = itertools.count(1)
+
+
+@pytest.fixture(autouse=True)
+def no_name_server(monkeypatch):
+    """A host looks up the name that its streams listen at. Those of these tests are no host's."""
+    look_up = socket.getaddrinfo
+
+    def look_up_locally(name, *arguments, **options):
+        if name not in ("127.0.0.1", "::1", "localhost"):
+            raise socket.gaierror(socket.EAI_NONAME, "no such name")
+        return look_up(name, *arguments, **options)
+
+    monkeypatch.setattr(socket, "getaddrinfo", look_up_locally)
 
 
 class UnixStreams:
@@ -132,7 +146,7 @@ class Nothing:
 
 async def main():
     founders = {id: f"127.0.0.1:{port}" for id, port in enumerate(free_ports(2), 1)}
-    options = [HostOptions(cluster="c", node=id, founders=founders) for id in founders]
+    options = [HostOptions(cluster="c", node=id, data_dir=None, founders=founders) for id in founders]
     async with await Host.open(options[0]) as tcp, await Host.open(options[1], streams=GrpcStreams()) as grpc:
         for host in (tcp, grpc):
             await host.open_group("main", Nothing())
