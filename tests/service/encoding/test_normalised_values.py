@@ -152,7 +152,7 @@ HARMFUL = {
 @pytest.mark.parametrize(("annotation", "sent"), HARMFUL.values(), ids=HARMFUL)
 async def test_argument_whose_meaning_changes_in_serialization_is_refused(annotation, sent, raft_cluster):
     cls = echo(annotation)
-    with pytest.raises(ArgumentError, match="comes back|has no field"):
+    with pytest.raises(ArgumentError, match=r"comes back|has no field"):
         await call(raft_cluster, cls, cls.show, sent)
 
 

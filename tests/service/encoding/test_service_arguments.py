@@ -99,22 +99,20 @@ async def test_a_leader_on_older_code_raises_version_error_for_an_argument_with_
         await nodes.client(service).call(desk.add, [NOTED(1, "gift")])
 
 
-async def test_replaying_a_renamed_argument_field_or_a_removed_one_fails_unless_it_has_its_default(
-    raft_cluster, caplog
-):
+@pytest.mark.parametrize(
+    ("fields", "text"), [({"remark": "none"}, "was it renamed to remark"), ({}, "has no field note")]
+)
+async def test_replay_without_an_arguments_field_fails_unless_it_has_its_default(raft_cluster, caplog, fields, text):
+    async def replay(value):
+        nodes = await raft_cluster(service, size=1, replay=False)
+        await nodes[1].call(desk.add, [value])
+        await nodes.deploy(program(order(**fields))[1], kill=True)
+
     desk, service = program(NOTED)
-    nodes = await raft_cluster(service, size=1, replay=False)
-    await nodes[1].call(desk.add, [NOTED(1)])
-    await nodes.deploy(program(order(remark="none"))[1], kill=True)
-    caplog.clear()
-    await nodes.deploy(program(order())[1], kill=True)
+    await replay(NOTED(1))
     assert caplog.text.count("dropped here: Order has no field 'note'") == 1
-    await nodes.deploy(service, kill=True)
-    await nodes[1].call(desk.add, [NOTED(2, "gift")])
-    for kind, text in (order(remark="none"), "was it renamed to remark"), (order(), "Order has no field note"):
-        with pytest.raises(NewerVersionError, match=text):
-            await nodes.deploy(program(kind)[1], kill=True)
-        await nodes[1].restart(service)
+    with pytest.raises(NewerVersionError, match=text):
+        await replay(NOTED(2, "gift"))
 
 
 @dataclass
