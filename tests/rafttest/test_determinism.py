@@ -77,6 +77,8 @@ def test_check_replay_detects_a_snapshot_that_omits_part_of_the_state():
 
 
 class MakesNoCopy(Machine):
+    encodes_while_applying = True
+
     def capture(self):
         return self.digest
 
