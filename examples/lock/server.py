@@ -16,15 +16,13 @@ them back. The tokens of `pyraft.service` keep increasing even then.
 
 from __future__ import annotations
 
-import asyncio
 import json
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from dataclasses import astuple, dataclass
 
 from examples.counter.server import serve
-from pyraft.blocks import Leases, WhileLeading
-from pyraft.host import Host, HostError, HostOptions, Request
+from pyraft.blocks import Clock, Leases
+from pyraft.host import Host, HostOptions, Request
 
 STEP = b"\n"
 """The request that advances time by one step. Clients cannot send it, because a newline ends their request line."""
@@ -122,29 +120,14 @@ class Locks:
         return True
 
 
-class Clock(WhileLeading):
-    """Proposes time steps to the group `name` while this node is its leader and any lock is held."""
-
-    def __init__(self, host: Host, name: str, locks: Locks, step_seconds: float = 1.0) -> None:
-        super().__init__()
-        self._host = host
-        self._name = name
-        self._locks = locks
-        self._step_seconds = step_seconds
-
-    async def lead(self, term: int) -> None:
-        """Propose time steps while any lock is held."""
-        while True:
-            await asyncio.sleep(self._step_seconds)
-            if self._locks.held:
-                # A late step still counts as only one step, and a step from an earlier term is not applied.
-                with suppress(HostError):
-                    await self._host.groups[self._name].propose(STEP, term=term)
+def clock_of(host: Host, name: str, locks: Locks, step_seconds: float = 1.0) -> Clock:
+    """Return the listener that proposes time steps to the group `name` while any lock is held."""
+    return Clock(host, name, STEP, step_seconds, lambda: bool(locks.held))
 
 
 async def run(options: HostOptions) -> None:
     """Run one node of the lock service."""
     async with await Host.open(options) as host:
         locks = Locks()
-        group = await host.open_group("locks", locks, listener=Clock(host, "locks", locks))
+        group = await host.open_group("locks", locks, listener=clock_of(host, "locks", locks))
         await serve(host, group, locks)

@@ -17,7 +17,7 @@ from service_processes import Servers
 from virtual_cluster import NAME, Cluster, Node, simulate
 
 from examples.lock.client import LockClient
-from examples.lock.server import STEP, Clock, Locks
+from examples.lock.server import STEP, Locks, clock_of
 from pyraft.host import NotServedError, Request
 
 
@@ -31,7 +31,7 @@ class LockCluster(Cluster):
     async def start(self, id: int) -> Node:
         """Start a node, and let its clock hear who leads."""
         node = await super().start(id)
-        clock = Clock(node.host, NAME, self.locks(node))
+        clock = clock_of(node.host, NAME, self.locks(node))
         for event in ("leader_started", "leader_stopped"):
             setattr(node.events, event, getattr(clock, event))
         return node
