@@ -71,7 +71,7 @@ class Bookkeeping(Background):
         stored: dict[bytes, bytes] = {}
         revision = 0
         while self._revision != revision:  # writes of unknown outcome may still arrive
-            revision, stored = await self._ask(self._client.read_all)
+            revision, stored = await self._ask(self._client.export)
             while self._revision < revision:
                 self.check()
                 await asyncio.sleep(_PAUSE_SECONDS)

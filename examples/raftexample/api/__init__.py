@@ -5,8 +5,11 @@ Its modules:
     http_api      HttpApi: routes requests and turns errors into responses
     keys          one key, pages of keys, client sessions
     conditions    If-Match and If-None-Match
-    transactions  conditional multi-key writes, in JSON
+    transactions  conditional reads and writes of several keys, in JSON
+    leases        granting, renewing, showing and revoking leases
+    writes        from a command to its response; idempotency keys
     watches       streams of changes
+    feeds         which changes go to which watch
     exports       streams of all keys as of one revision
     members       members, leadership
     go_routes     the paths of etcd's raftexample

@@ -41,6 +41,7 @@ GAUGES: Final[tuple[Row, ...]] = (
     ("watches", "Open watches.", (), lambda of: of.watches()),
     ("client_connections", "Open connections of clients.", (), lambda of: of.clients()),
     ("store_keys", "Keys in the store.", (), lambda of: len(of.store)),
+    ("store_leases", "Leases in the store.", (), lambda of: len(of.store.leases.by_id)),
     ("store_bytes", "The size of keys and values.", (), lambda of: of.store.size),
     ("store_limit_bytes", "The size at which the store is full.", (), lambda of: of.store.max_bytes),
     (

@@ -14,6 +14,7 @@ LIMITS: Final = (0.0005, 0.001, 0.002, 0.003, 0.005, 0.01, 0.02, 0.03, 0.05, 0.1
 """Upper bounds of the latency histogram's buckets, in seconds."""
 
 KEY: Final = "/KEY"
+LEASE: Final = "/-/leases/ID"
 OTHER: Final = "/-/OTHER"
 
 Kind = tuple[str, str]
@@ -67,7 +68,7 @@ class Traffic:
         """Count an answered request. Clients can send any path or method, so unknown ones share one label."""
         if path.startswith("/-/"):
             path = path.partition("?")[0]
-            path = path if path in self.paths else OTHER
+            path = path if path in self.paths else LEASE if path.startswith("/-/leases/") else OTHER
         else:
             path = KEY
         kind = (method if method in _METHODS else "OTHER", path, status)

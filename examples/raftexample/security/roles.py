@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
 from pyraft.admin import Role
@@ -13,6 +14,7 @@ ROLES: Final = {role.name.lower(): role for role in Role if role}
 
 _OPEN: Final = frozenset({"/-/health", "/-/ready", "/-/dashboard"})
 _WRITES: Final = frozenset({"/-/txn", "/-/sessions"})
+_LEASES: Final = re.compile(r"/-/leases(?:[/?]|$)")
 _READ: Final = Role.READ  # cached: enum member lookup is slow up to Python 3.11
 _WRITE: Final = Role.WRITE
 
@@ -26,5 +28,5 @@ def needed_role(method: str, path: str, is_member: bool) -> Role:
         return Role.NOBODY
     if method == "GET":
         return _READ
-    is_write = path in _WRITES if path.startswith("/-/") else not is_member
+    is_write = path in _WRITES or _LEASES.match(path) is not None if path.startswith("/-/") else not is_member
     return _WRITE if is_write else Role.ADMIN

@@ -4,6 +4,8 @@ Its modules:
 
     machine       Store: applies commands and serves reads
     commands      encoding of commands and replies
+    transaction   runs the operations of a command
+    leases        leases and their keys
     contents      keys, values, revisions
     snapshot      encoding of snapshots
     formats       the format versions that members agree on, and how a cluster upgrades

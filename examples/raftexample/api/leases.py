@@ -1,0 +1,92 @@
+"""Handlers for leases: `/-/leases` grants one, and `/-/leases/ID` renews, shows or revokes it."""
+
+from __future__ import annotations
+
+import re
+import secrets
+from collections.abc import Mapping
+from http import HTTPStatus
+from typing import Final
+
+from aiohttp import web
+
+from pyraft.host import Group, NotServedError
+
+from ..json_bytes import from_bytes
+from ..store import Store, formats
+from ..store.commands import results_in
+from ..store.leases import MAX_ID, MAX_TTL, Action, lease_command
+from .answers import answer_json, bad_request
+from .asked import Asked
+from .conditions import has_conditions
+from .writes import Answer, Write, Writes, client_number, no_lease
+
+FAST_PATH: Final = re.compile(r"/-/leases(?:\?ttl=([0-9]{1,9})|/([0-9]{1,16}))")
+"""The targets of a POST that `LeasesApi.begin` serves."""
+
+
+class LeasesApi:
+    """Serves leases on one member of the store's Raft group."""
+
+    def __init__(self, group: Group, store: Store, writes: Writes) -> None:
+        self._group = group
+        self._store = store
+        self._writes = writes
+
+    async def grant(self, asked: Asked) -> web.Response:
+        """Begin a lease."""
+        write = _grant(asked.number("ttl"), asked.request.headers)
+        return await self._write(asked, write)
+
+    async def renew(self, asked: Asked, id: int) -> web.Response:
+        """Start the time of a lease anew."""
+        return await self._write(asked, _renewal(id))
+
+    async def revoke(self, asked: Asked, id: int) -> web.Response:
+        """End a lease, and delete its keys."""
+        client = client_number(asked.request.headers)
+        write = Write(lease_command(Action.REVOKE, id), client, lambda revision, _: answer_json({"revision": revision}))
+        return await self._write(asked, write)
+
+    async def show(self, asked: Asked, id: int) -> web.Response:
+        """Return a lease's time to live, the time that it has left, and its keys."""
+        await self._group.read(forward=asked.flag("forward", True))
+        await self._writes.require(asked, formats.LEASES)
+        leases = self._store.leases
+        if (lease := leases.by_id.get(id)) is None:
+            raise no_lease()
+        keys = [from_bytes(key) for key in sorted(lease.keys)]
+        return answer_json({"lease": id, "ttl": lease.ttl, "left": leases.seconds_left(id), "keys": keys})
+
+    def begin(self, target: str, headers: Mapping[str, str], answer: Answer) -> None:
+        """Start a grant or a renewal without aiohttp, or raise if it must go through that."""
+        found = FAST_PATH.fullmatch(target)
+        if found is None or self._store.format < formats.LEASES or has_conditions(headers):
+            raise NotServedError("this request needs an explanation", may_still_happen=False)
+        self._writes.begin(_renewal(int(found[2])) if found[2] else _grant(int(found[1]), headers), answer)
+
+    async def _write(self, asked: Asked, write: Write) -> web.Response:
+        await self._writes.require(asked, formats.LEASES)
+        return await self._writes.answer(asked, write)
+
+
+def _grant(ttl: int | None, headers: Mapping[str, str]) -> Write:
+    """Return a grant. Its id is random, so that a restored store does not reuse one that it gave after its backup."""
+    if ttl is None or not 0 < ttl <= MAX_TTL:
+        raise bad_request(f"expected ttl=SECONDS, a whole number from 1 to {MAX_TTL}")
+    command = lease_command(Action.GRANT, 1 + secrets.randbelow(MAX_ID), ttl)
+    return Write(command, client_number(headers), _answer_grant, lease_command(Action.GRANT, ttl=ttl))
+
+
+def _renewal(id: int) -> Write:
+    """Return a renewal. It has no number, since a retry that got the first answer would not renew."""
+    return Write(lease_command(Action.RENEW, id), None, _answer_lease)
+
+
+def _answer_grant(revision: int, reply: bytes) -> web.Response:
+    return _answer_lease(revision, reply, HTTPStatus.CREATED)
+
+
+def _answer_lease(_: int, reply: bytes, status: HTTPStatus = HTTPStatus.OK) -> web.Response:
+    (result,) = results_in(reply)
+    return answer_json({"lease": result.lease, "ttl": result.revision}, status)
