@@ -91,7 +91,9 @@ async def start_pair(host=None, options=None, open_group=None):
 
 async def give_host_options(trial):
     limits = trial.call(Limits)
-    options = trial.call(HostOptions, cluster="c", node=1, founders=FOUNDERS, limits=limits, client_address=CLIENT_PORT)
+    options = trial.call(
+        HostOptions, cluster="c", node=1, data_dir=None, founders=FOUNDERS, limits=limits, client_address=CLIENT_PORT
+    )
     pair = await start_pair(await Host.open(options))
     return await pair.finish()
 

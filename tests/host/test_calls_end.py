@@ -376,7 +376,8 @@ async def write():
 
 class Application:
     def __init__(self):
-        self.host = BlockingHost(HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:1"}, listen="127.0.0.1:0"))
+        options = HostOptions(cluster="c", node=1, data_dir=None, founders={1: "127.0.0.1:1"}, listen="127.0.0.1:0")
+        self.host = BlockingHost(options)
         self.cycle = self
 
     def __del__(self):
