@@ -29,8 +29,7 @@ class NameSender:
         """Return the reply that `send` gets for `request`, a call of `method`."""
         if method.part or not method.parameters:
             return await send(request)
-        clock = asyncio.get_running_loop().time
-        if self._paused_until and clock() < self._paused_until:
+        if self._paused_until and asyncio.get_running_loop().time() < self._paused_until:
             return await send(request)
         try:
             return await send(b"%b%b\0%b" % (_NAMED, method.parameter_list, request))
@@ -38,7 +37,7 @@ class NameSender:
             if refusal.code != "version" or "no such format" not in refusal.reason:
                 raise
         reply = await send(request)  # This is refused too if the names were not the reason.
-        self._paused_until = clock() + _ASK_AGAIN_SECONDS
+        self._paused_until = asyncio.get_running_loop().time() + _ASK_AGAIN_SECONDS
         return reply
 
 

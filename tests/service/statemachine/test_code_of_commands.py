@@ -136,6 +136,11 @@ SAME = {
     "a method that it does not use": ["self.value * 10 => self.value * 20"],
     "a setting that it does not use": using("options.fee", 'host: str = "a" => host: str = "b"'),
     "a new setting": using("options.double", 'host: str = "a" => host: str = "a"; port: int = 1'),
+    "a validator of settings": using(
+        "options.double",
+        '<host: str = "a" => host: str = "a"\n    def model_post_init(self, _): assert HOST',
+        "assert HOST => assert PERCENT",
+    ),
     "the order of a set": using("order.item in BANNED", '"rum", "gin" => "gin", "rum"'),
     "a log line": [BODY + "log.info('%s sells %s of %d', HOST, order.item, len(self.orders))"],
     "a line of the root logger": [BODY + "logging.warning(f'{order!r} at {dt.datetime.now()}')"],
@@ -263,6 +268,15 @@ def test_command_that_reaches_the_clock_chance_or_the_environment_is_refused_wit
 )
 def test_deterministic_command_near_the_clock_is_accepted(load, statement):
     assert Service(load(edited(PROGRAM, [BODY + statement])).Shop).code_id
+
+
+def test_decorator_of_a_library_adds_no_bytecode_to_a_command(load):
+    timed = "from prometheus_client import Summary\nTIMED = Summary('a', 'b', registry=None).time()\nclass Size"
+    plain, decorated = (
+        Service(load(edited(PROGRAM, edits)).Shop).code_id
+        for edits in ([], [f"class Size => {timed}", "@functools.cache => @TIMED"])
+    )
+    assert plain == decorated
 
 
 def test_names_without_effect_may_differ(load):

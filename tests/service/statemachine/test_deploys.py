@@ -381,14 +381,17 @@ async def test_member_that_shares_its_state_with_no_quorum_serves_only_the_built
     assert await nodes[1].call(shop.Shop.taxed) == 1 + 47
 
 
-async def test_members_that_agree_serve_on_beside_one_that_differs(raft_cluster, versions):
+async def test_members_that_agree_serve_on_and_the_stop_of_one_that_differs_saves_nothing(raft_cluster, versions):
     shop, _ = versions([])
     nodes = await raft_cluster(shop.app, replay=False)
     nodes[3].state(shop.Shop).tax = 1
     await nodes[1].kv.set("any", 1)
     await nodes.until(lambda: list(nodes[1].node.group.status().differing) == [3])
     await shop.sell(nodes[1])
-    await nodes.remove(3)
+    await nodes[3].stop()
+    await nodes[3].restart()
+    await nodes.until(lambda: not any(node.node.group.status().differing for node in nodes))
+    assert await nodes[3].call(shop.Shop.taxed) == 47
 
 
 @pytest.mark.long
