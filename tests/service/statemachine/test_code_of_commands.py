@@ -227,6 +227,7 @@ def test_program_without_source_is_compared_by_its_bytecode(load):
     ("statement", "path"),
     [
         ("time.time_ns()", "time.time_ns"),
+        ("time.localtime().tm_hour", "time.localtime"),
         ("dt.date.today()", "dt.date.today"),
         ("[dt.datetime.now(dt.UTC) for _ in range(1)]", "dt.datetime.now"),
         ("random.shuffle(self.orders)", "random.shuffle"),
@@ -259,7 +260,7 @@ def test_command_that_reaches_the_clock_chance_or_the_environment_is_refused_wit
     [
         "self.orders.append(replace(deepcopy(order), item='a'))",
         "self.stock.get(order.item)",
-        "random.Random(count).random(); time.perf_counter(); uuid.uuid5(uuid.NAMESPACE_DNS, 'a')",
+        "random.Random(count).random(); time.perf_counter(); time.gmtime(count); uuid.uuid5(uuid.NAMESPACE_DNS, 'a')",
         "dt.datetime.fromtimestamp(order.at, dt.UTC); secrets.compare_digest('a', 'b')",
         "Line(1, order.at); Line(at=1, cents=1); Line.free(); Label('a', key=None); Form(key=None)",
         "isinstance(order, Order | Line); type(order) is Order; typing.cast(Order, order)",

@@ -289,13 +289,30 @@ async def test_node_that_has_missed_a_call_refuses_the_edit(raft_cluster, versio
     assert [state["tax"] for state in await states(nodes)] == [2 * 47] * 3
 
 
-async def test_calls_from_before_the_log_named_code_are_not_replayed_by_an_edit(raft_cluster, versions, monkeypatch):
-    async def raise_to_3(group, is_new):
-        await group.propose(LEVELS.request(3))
+@pytest.fixture
+def at_version_3(monkeypatch):
+    """Let new clusters begin at protocol version 3."""
 
-    old, new = versions(TAX)
+    async def raise_to_3(group, is_new):
+        if group.level_status().current < 3:
+            await group.propose(LEVELS.request(3))
+
     monkeypatch.setattr(node_module, "raise_level", raise_to_3)
     monkeypatch.setattr("rafttest.service.cluster.LEVELS", Versions(3))
+
+
+async def test_call_is_refused_for_another_default_while_the_log_names_no_code(raft_cluster, versions, at_version_3):
+    old, new = versions(["<lt=10)]) => lt=10)] = 1)", "] = 1) => ] = 2)"])
+    nodes = await raft_cluster(old.app, replay=False)
+    await nodes[3].restart(new.app)
+    await asyncio.sleep(3)
+    await old.sell(nodes[1])
+    with pytest.raises(VersionError, match="another default for count"):
+        await nodes[1].call(old.Shop.sell, old.module.order("tea"))
+
+
+async def test_calls_from_before_the_log_named_code_are_not_replayed_by_an_edit(raft_cluster, versions, at_version_3):
+    old, new = versions(TAX)
     nodes = await raft_cluster(old.app, size=1, replay=False)
     await old.sell(nodes[1])
     await nodes[1].upgrade()
