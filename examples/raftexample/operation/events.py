@@ -2,32 +2,48 @@
 
 from __future__ import annotations
 
+import asyncio
+from contextlib import suppress
+from typing import Final
+
 from pyraft.blocks import Clock
 from pyraft.host import Host
 
 from ..store import Store, formats, raise_format
 from ..store.leases import SPARE_STEPS, STEP, STEP_SECONDS
 
+_ANNOUNCING_SECONDS: Final = 3.0
+"""How long a new store waits for its members to announce their formats. One may still be opening its group."""
+_LOOK_SECONDS: Final = 0.01
+
 
 class Events(Clock):
     """Does the leader's work, which is the format and the time of leases, and wakes the watches after a snapshot."""
 
     def __init__(self, host: Host, name: str, store: Store) -> None:
-        super().__init__(host, name, STEP, STEP_SECONDS, lambda: bool(store.leases.by_id), SPARE_STEPS)
+        super().__init__(host, name, STEP, STEP_SECONDS, self._has_leases_to_age, SPARE_STEPS)
+        self.may_age_leases = False
+        """Set it after `skip_lost_revisions`, which makes up for the renewals that a recovery has lost."""
         self._store = store
 
-    def leader_started(self, term: int) -> None:
-        """Start the clock, and raise the store to the format that every member supports."""
-        super().leader_started(term)
-        if self._store.format < formats.COMMON:
-            self._host.groups[self._name].submit(raise_format(self._first_format()))
+    def _has_leases_to_age(self) -> bool:
+        return self.may_age_leases and bool(self._store.leases.by_id)
 
-    def _first_format(self) -> int:
-        """Return COMMON, or for a new store the newest format of the members that have announced one."""
-        status = self._host.groups[self._name].version_status()
-        if status is None or not self._store.is_new:
-            return formats.COMMON
-        return max(formats.COMMON, min(filter(None, status.members.values()), default=0))
+    async def lead(self, term: int) -> None:
+        """Raise the store to a format that every member supports, then run the clock."""
+        if self._store.format < formats.COMMON:
+            announced = await self._announced_format() if self._store.is_new else 0
+            self._host.groups[self._name].submit(raise_format(max(formats.COMMON, announced)))
+        await super().lead(term)
+
+    async def _announced_format(self) -> int:
+        """Return the newest format that all members have announced; 0 if one of them stays silent."""
+        group = self._host.groups[self._name]
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_ANNOUNCING_SECONDS):
+                while not group.supported(formats.FEATURE):
+                    await asyncio.sleep(_LOOK_SECONDS)
+        return group.supported(formats.FEATURE)
 
     def snapshot_installed(self, index: int) -> None:
         """Wake the watches, since the state was replaced."""
