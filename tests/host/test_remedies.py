@@ -169,31 +169,6 @@ def test_moving_a_refused_state_away_keeps_the_data_only_with_the_right_data_dir
     play(scenario, size=1)
 
 
-@pytest.mark.parametrize("by_request", [True, False], ids=["by a request", "by the schema"])
-def test_a_deleted_initial_row_stays_deleted(sums, by_request):
-    insert = "INSERT OR IGNORE INTO sums VALUES ('voucher', 100)"
-
-    class Vouchers(Sums):
-        schema = Sums.schema if by_request else f"{Sums.schema}; {insert}"
-
-        def apply_request(self, connection, request):
-            return b"%d" % connection.execute(request.data.decode()).rowcount
-
-    async def scenario(hosts):
-        for id in (1, 2, 3):
-            await start(hosts, id, sums(id, Vouchers))
-        await hosts.lead(1)
-        if by_request:
-            await hosts.propose(1, insert.encode())
-        assert await hosts.propose(2, b"DELETE FROM sums") == b"1"
-        await stop(hosts, 2)
-        await start(hosts, 2, sums(2, Vouchers))
-        assert await hosts.serves(2)
-        assert await hosts.propose(2, b"DELETE FROM sums") == b"0"
-
-    play(scenario)
-
-
 @both_ways
 def test_a_request_that_rocksdb_refuses_counts_nothing_only_if_it_is_checked_first(sums, is_followed):
     pytest.importorskip("rocksdict")

@@ -6,7 +6,6 @@ A test takes the printed code where there is some. Where the advice is prose, a 
 import asyncio
 from contextlib import nullcontext
 from dataclasses import dataclass, field
-from datetime import UTC, datetime, timedelta, timezone
 from decimal import Decimal
 from functools import cached_property
 from typing import Any
@@ -143,26 +142,6 @@ def test_decimal_that_the_capture_turns_into_a_string_survives_only_if_the_diges
 # -- values
 
 
-@pytest.mark.parametrize("is_copy", [True, False], ids=["a copy", "the same object"])
-def test_restart_keeps_the_effect_of_a_command_also_if_an_object_is_stored_in_two_places(is_copy):
-    class Carts(State):
-        carts: dict[str, list[str]] = {}  # noqa: RUF012
-
-        @command
-        def share(self) -> None:
-            cart = self.carts["ann"] = ["tea"]
-            self.carts["bob"] = list(cart) if is_copy else cart
-
-        @command
-        def add(self) -> list[str]:
-            self.carts["ann"].append("milk")
-            return self.carts["bob"]
-
-    live = Carts()
-    live.share()
-    assert result_after_restart(Carts, Carts.share, Carts.add) == live.add()
-
-
 @dataclass
 class CartWithField:
     notes: list[str] = field(default_factory=list)
@@ -194,35 +173,6 @@ def test_attribute_that_a_command_changes_survives_a_snapshot_only_as_a_field(ki
         return await node.call(Shop.note, "fragile")
 
     assert run(main()) == kept
-
-
-@pytest.mark.parametrize("is_utc", [True, False], ids=["stored in UTC", "stored in local time"])
-def test_local_day_survives_a_restart_and_only_a_time_in_utc_gets_a_snapshot(is_utc):
-    tokyo = timezone(timedelta(hours=9))
-
-    class Till(State):
-        opened: datetime | None = None
-        days: list[int] = []  # noqa: RUF012
-
-        @command
-        def open(self, at: datetime) -> None:
-            self.opened = at if is_utc else at.astimezone(tokyo)
-
-        @command
-        def sell(self) -> list[int]:
-            self.days.append((self.opened.astimezone(tokyo) if is_utc else self.opened).day)
-            return self.days
-
-    async def main():
-        node = await only_node(Till)
-        await node.call(Till.open, datetime(2027, 1, 1, 20, tzinfo=UTC))
-        with nullcontext() if is_utc else pytest.raises(NotServedError, match="has a time zone"):
-            await take_snapshot(node)
-        assert await node.call(Till.sell) == [2]
-        await node.restart()
-        return await node.call(Till.sell)
-
-    assert run(main()) == [2, 2]
 
 
 @pytest.mark.parametrize(

@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 API: dict[str, str] = {
     "examples.own_loop.pending.UnavailableError": "removed",
+    "examples.raftexample ctl restore": "command removed",
     "pyraft.host.CapturedDict(added)": "parameter was added as required",
     "pyraft.host.Host.announce": "public object was removed",
     "pyraft.host.Host.announced": "public object was removed",
