@@ -21,11 +21,8 @@ class Before(State):
         return self.count
 
 
-class OtherCommand(State):
-    count: int = 0
-
-    @command
-    def add(self, count: str) -> None: ...
+class NoField(State):
+    pass
 
 
 class OtherField(State):
@@ -79,13 +76,11 @@ def test_a_second_worker_on_the_same_data_directory_is_refused(settings, is_old,
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("edited", "error"), [(OtherCommand, NewerVersionError), (OtherField, ValueError)])
+@pytest.mark.parametrize(("edited", "error"), [(NoField, NewerVersionError), (OtherField, ValueError)])
 def test_an_incompatible_state_class_gets_an_error_that_suggests_deleting_the_directory(settings, edited, error):
     async def main():
         async with Service(Before, settings=settings) as old:
             await old.call(Before.add, 1)
-            if edited is OtherField:
-                await old.node.group.snapshot()
         with pytest.raises(error) as raised:
             await Service(edited, settings=settings).start()
         assert f"in development, delete the directory {settings.data_dir}; that deletes all" in str(raised.value)

@@ -1,51 +1,49 @@
 """Lets a node refuse a client whose copy of a method has the parameters in another order.
 
     request    NAMED | the names, separated by commas | 0 | the request
+    query      NAMED, to which the reply is 1 if all nodes take such requests, and else 0
 
-Arguments travel by position. The port checks the names and removes them, so they never reach the log.
+Arguments travel by position. The port checks the names and removes them, so they never reach the log. A client asks
+first, because the refusal of a request that it has sent twice would leave the outcome unknown.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Final
 
 from pyraft.host import RequestRefusedError
 from pyraft.service.statemachine.method import Method
 
-_NAMED: Final = b"\xffnamed"
+NAMED: Final = b"\xffnamed"
+NAMES_LEVEL: Final = 4
 _ASK_AGAIN_SECONDS: Final = 10.0
-"""How long a client leaves out the names after a node has not known their format."""
 
 
 class NameSender:
-    """Adds the names to a client's calls of the application's methods, unless its node is too old to take them."""
+    """Decides whether a client sends the names with its calls of the application's methods."""
 
     def __init__(self) -> None:
-        self._paused_until = 0.0
+        self._are_taken = False
+        self._asked_at = -math.inf
 
-    async def send(self, method: Method, request: bytes, send: Callable[[bytes], Awaitable[bytes]]) -> bytes:
-        """Return the reply that `send` gets for `request`, a call of `method`."""
-        if method.part or not method.parameters:
-            return await send(request)
-        if self._paused_until and asyncio.get_running_loop().time() < self._paused_until:
-            return await send(request)
-        try:
-            return await send(b"%b%b\0%b" % (_NAMED, method.parameter_list, request))
-        except RequestRefusedError as refusal:
-            if refusal.code != "version" or "no such format" not in refusal.reason:
-                raise
-        reply = await send(request)  # This is refused too if the names were not the reason.
-        self._paused_until = asyncio.get_running_loop().time() + _ASK_AGAIN_SECONDS
-        return reply
+    async def prefix(self, method: Method, read: Callable[[bytes], Awaitable[bytes]]) -> bytes:
+        """Return what goes before a call of `method`. `read` sends a query to the service."""
+        if not self._are_taken and (now := asyncio.get_running_loop().time()) >= self._asked_at + _ASK_AGAIN_SECONDS:
+            with suppress(RequestRefusedError):  # The node's release lacks the query.
+                self._are_taken = await read(NAMED) == b"\1"
+            self._asked_at = now
+        return b"%b%b\0" % (NAMED, method.parameter_list) if self._are_taken else b""
 
 
 def split_names(data: bytes) -> tuple[bytes, bytes]:
     """Return the names that a client has sent, if any, and its request."""
-    if not data.startswith(_NAMED):
+    if not data.startswith(NAMED):
         return b"", data
-    names, _, request = data[len(_NAMED) :].partition(b"\0")
+    names, _, request = data[len(NAMED) :].partition(b"\0")
     return names, request
 
 

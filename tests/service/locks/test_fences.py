@@ -372,7 +372,7 @@ async def test_the_client_port_keeps_a_malformed_envelope_out_of_the_log(data):
     client = nodes.client()
     await client.kv.set("a", 1)
     with pytest.raises(RequestRefusedError):
-        await client._propose(data)
+        await client._client().propose(data)
     assert await node.kv.get("a") == 1
 
 
