@@ -6,9 +6,11 @@ Nodes are real processes on loopback, and clients read and write continuously. N
 leader wakes up), moved to other ports, and given full or slow disks. Links are cut or slowed. Members join, leave and
 are replaced, several at once. Snapshot transfers are interrupted. All these faults overlap.
 
-The run checks that acknowledged writes survive, reads are linearizable, retried adds count once, watches miss nothing,
-the cluster serves soon after each fault, no node exits by itself, and all nodes end in the same state. On failure it
-prints the evidence, keeps the nodes' directories and logs, and exits 1.
+The run checks that acknowledged writes survive, reads and transactions are linearizable, retried adds count once,
+watches miss nothing, the cluster serves soon after each fault, no node exits by itself, and all nodes end in the same
+state. No lease may end early, each must take its keys along at one revision, and an abandoned one must end. Some
+clients go through `Cluster`. A run of a minute or more also fails if a count of leases or transactions is zero. On
+failure it prints the evidence, keeps the nodes' directories and logs, and exits 1.
 
     scene        state shared by all faults: cluster, network, reserved nodes
     processes    process and disk faults
@@ -17,7 +19,8 @@ prints the evidence, keeps the nodes' directories and logs, and exits 1.
     membership   membership changes
     snapshots    interrupted snapshot transfers
     judge        checks that the cluster serves whenever it has a quorum
-    rivals       clients that contend for keys, and the check of their history
+    rivals       clients that contend for keys, and the check of their history; calls: its model
+    holders      clients that hold leases; tenancy: the rules for what they see
     template     starts nodes quickly
     timeline     a chart of the run
 """

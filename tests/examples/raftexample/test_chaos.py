@@ -167,6 +167,7 @@ def test_chaos_run_with_node_kills_stays_linearizable_and_ends_with_equal_replic
     said = capsys.readouterr().out
     assert code == 0, said
     assert "contested keys are linearizable" in said
+    assert "leases ended early, and each took its keys along" in said
     assert "none stale" in said
     assert "adds with retries sum exactly" in said
     assert "made by watches, is equal to the store" in said

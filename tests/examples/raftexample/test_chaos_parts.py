@@ -1,9 +1,11 @@
-"""The chaos run's fault proxy, its linearizability checker for contended keys, and its timeline SVG."""
+"""The chaos run's fault proxy, its checks of contended keys and of leases, and its timeline SVG."""
 
 from __future__ import annotations
 
 import asyncio
 import os
+import random
+import re
 import shutil
 import subprocess
 import sys
@@ -13,13 +15,19 @@ from dataclasses import dataclass, field
 from xml.etree import ElementTree
 
 import pytest
-from store_node import run
+from store_node import run, serving
 from waiting import until
 
+from examples.raftexample.chaos import holders
+from examples.raftexample.chaos.calls import Call, Outcome, Read, Result, State, Step, Transaction, Write
 from examples.raftexample.chaos.disks import Disks
 from examples.raftexample.chaos.links import Links
-from examples.raftexample.chaos.rivals import Contest, Read, State, Write, check_contest
+from examples.raftexample.chaos.rivals import Contest, Rivals, check_contest
+from examples.raftexample.chaos.run import check_exercised
+from examples.raftexample.chaos.tenancy import Tenancy
 from examples.raftexample.chaos.timeline import COLOURS, Timeline
+from examples.raftexample.client import Client, UnknownOutcomeError
+from examples.raftexample.cluster import Cluster
 from pyraft.host.net.frames import Kind, Lane, encode_frame, encode_hello
 from pyraft.host.net.nodes import Hello, Node
 from rafttest.linearizability import Operation
@@ -114,7 +122,7 @@ class TestLinks:
         run(scenario())
 
 
-def history(*operations: tuple[Read | Write, State | int | None, float, float]) -> Contest:
+def history(*operations: tuple[Call, Result | None, float, float]) -> Contest:
     return Contest("k", [Operation(*operation) for operation in operations])
 
 
@@ -122,6 +130,9 @@ ONE, TWO = Write("k", b"1", None), Write("k", b"2", None)
 SWAP = Write("k", b"3", 5)
 READ = Read("k")
 NEVER = float("inf")
+AT_5, AT_6, ABSENT = State(b"1", 5), State(b"4", 6), State()
+PUT_OR_CLEAR = Transaction("k", 5, b"4", Step.CLEAR)
+KEEP_OR_PUT = Transaction("k", 4, Step.KEEP, b"4")
 
 
 class TestRivals:
@@ -152,6 +163,158 @@ class TestRivals:
         self, contest: Contest, is_right: bool
     ) -> None:
         assert (check_contest(contest) == "") == is_right
+
+
+class TestTransactionsOfRivals:
+    @pytest.mark.parametrize(
+        ("call", "outcome", "is_right"),
+        [
+            pytest.param(PUT_OR_CLEAR, Outcome(True, AT_5, 0, AT_6, 6), True, id="do"),
+            pytest.param(KEEP_OR_PUT, Outcome(False, AT_5, 0, AT_6, 6), True, id="else"),
+            pytest.param(PUT_OR_CLEAR, Outcome(False, AT_5, 1, ABSENT, 6), False, id="else, though equal"),
+            pytest.param(KEEP_OR_PUT, Outcome(True, AT_5, 0, AT_5, 5), False, id="do, though not equal"),
+            pytest.param(KEEP_OR_PUT, Outcome(True, AT_5, 0, AT_6, 6), False, id="else, reported as do"),
+            pytest.param(KEEP_OR_PUT, Outcome(False, ABSENT, 0, AT_6, 6), False, id="a stale get"),
+            pytest.param(PUT_OR_CLEAR, Outcome(True, AT_5, 0, AT_5, 6), False, id="a get that misses its branch"),
+            pytest.param(PUT_OR_CLEAR, Outcome(True, AT_5, 0, State(b"4", 5), 5), False, id="no new revision"),
+        ],
+    )
+    def test_transaction_must_take_the_right_branch_and_read_the_right_values(self, call, outcome, is_right):
+        assert (check_contest(history((ONE, 5, 0, 1), (call, outcome, 2, 3))) == "") == is_right
+
+    @pytest.mark.parametrize(("deleted", "left", "is_right"), [(2, ABSENT, True), (1, ABSENT, False), (2, AT_6, False)])
+    def test_deletion_of_a_prefix_must_count_and_remove_the_key_and_its_twin(self, deleted, left, is_right):
+        put = (PUT_OR_CLEAR, Outcome(True, AT_5, 0, AT_6, 6), 2, 3)
+        clear = (PUT_OR_CLEAR, Outcome(False, AT_6, deleted, ABSENT, 7), 4, 5)
+        assert (check_contest(history((ONE, 5, 0, 1), put, clear, (READ, left, 6, 7))) == "") == is_right
+
+    @pytest.mark.parametrize(
+        ("first", "read", "is_right"),
+        [(5, AT_5, True), (5, AT_6, True), (5, ABSENT, False), (None, AT_6, True), (4, AT_6, False), (4, ABSENT, True)],
+    )
+    def test_transaction_without_an_answer_may_have_run_only_a_branch_that_its_condition_allows(
+        self, first, read, is_right
+    ):
+        lost = (PUT_OR_CLEAR, None, 2, NEVER)
+        contest = history((ONE, first, 0, 1 if first else NEVER), lost, (READ, read, 4, 5))
+        assert (check_contest(contest) == "") == is_right
+
+    @pytest.mark.slow
+    @pytest.mark.parametrize("fault", ["none", "loses answers", "miscounts"])
+    def test_rivals_accept_a_real_store_and_notice_a_wrong_result(self, tmp_path, fault):
+        rng = random.Random(1)
+
+        class Faulty(Client):
+            async def run(self, node, transaction, **options):
+                answer = await super().run(node, transaction, **options)
+                if fault == "loses answers" and rng.random() < 0.1:
+                    raise UnknownOutcomeError
+                for result in answer.get("results", []):
+                    if fault == "miscounts" and "deleted" in result:
+                        result["deleted"] += 1
+                return answer
+
+        async def scenario():
+            async with (
+                serving(tmp_path) as ask,
+                Faulty({1: ask.base}) as client,
+                Rivals(client, lambda: [1], lambda: Cluster([ask.base]), rng) as rivals,
+            ):
+                rivals.begin(clients=2, clusters=1)
+                await until(lambda: min(rivals.counts.values()) >= 15)
+                await rivals.stop()
+                assert ("is illegal" in await rivals.end([1])) == (fault == "miscounts")
+
+        run(scenario())
+
+
+class TestTenancy:
+    @pytest.mark.parametrize(
+        ("seen", "wrong"),
+        [
+            ([("saw_alive", 11), ("saw_keys", [b"a", b"b"], 11, 12), ("saw_gone", 13), ("saw_keys", [], 14, 15)], ""),
+            ([("saw_gone", 10), ("saw_alive", 9), ("saw_keys", [b"a", b"b"], 9, 11)], ""),
+            ([("saw_deletion", 7, 10), ("saw_deletion", 7, 11)], ""),
+            ([("saw_gone", 9.9)], "0.100 s early"),
+            ([("saw_keys", [], 8, 9)], "early"),
+            ([("saw_deletion", 7, 9)], "early"),
+            ([("promise", 12), ("saw_gone", 11)], "early"),
+            ([("saw_gone", 11), ("promise", 12)], "early"),
+            ([("saw_gone", 10), ("saw_keys", [b"a", b"b"], 11, 12)], "outlived"),
+            ([("saw_keys", [], 10, 11), ("saw_alive", 12)], "is there after"),
+            ([("saw_keys", [b"a"], 10, 11)], "gone without"),
+            ([("saw_deletion", 7, 10), ("saw_deletion", 8, 10)], "several revisions"),
+        ],
+    )
+    def test_lease_must_last_as_promised_and_end_together_with_its_keys(self, seen, wrong):
+        tenancy = Tenancy(1, "p/", promised_until=10, attached={b"a", b"b"})
+        for name, *arguments in seen:
+            getattr(tenancy, name)(*arguments)
+        assert [wrong in one for one in tenancy.violations] == [True] * bool(wrong)
+
+    @pytest.mark.parametrize(("gone_at", "is_early"), [(4, True), (6, False)])
+    def test_lease_may_end_early_only_after_its_revocation_was_sent(self, gone_at, is_early):
+        tenancy = Tenancy(1, "p/", promised_until=10, revoked_at=5)
+        tenancy.saw_gone(gone_at)
+        assert bool(tenancy.violations) == is_early
+
+
+class Careless(Client):
+    """Makes a sound store look like one with a `fault`."""
+
+    fault = ""
+
+    async def grant(self, node, ttl):
+        return await super().grant(node, 3600 if self.fault == "never expires" else ttl)
+
+    async def renew(self, node, lease):
+        return await (self.revoke if self.fault == "ends early" else super().renew)(node, lease)
+
+    async def put(self, node, key, value, *, lease):
+        return await super().put(node, key, value, lease=0 if self.fault == "keeps keys" else lease)
+
+    async def revoke(self, node, lease):
+        if self.fault == "deletes one by one":
+            for key in (await self.lease(node, lease))["keys"][:1]:
+                await self.delete(node, key)
+        return await super().revoke(node, lease)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("fault", "found"),
+    [
+        ("none", "^$"),
+        ("ends early", "s early"),
+        ("keeps keys", "outlived"),
+        ("deletes one by one", "several revisions"),
+        ("never expires", "have not ended"),
+    ],
+)
+def test_holders_accept_a_real_store_and_notice_each_fault_of_its_leases(tmp_path, monkeypatch, fault, found):
+    monkeypatch.setattr(Careless, "fault", fault)
+    if fault == "never expires":
+        monkeypatch.setattr(holders, "ENDS_SECONDS", 1.0)
+
+    async def scenario():
+        async with (
+            serving(tmp_path) as ask,
+            Careless({1: ask.base}) as client,
+            holders.Holders(client, lambda: [1], lambda: Cluster([ask.base]), random.Random(1)) as held,
+        ):
+            held.begin(holders=9)
+            needed = ["renewals"] if fault == "never expires" else holders.COUNTED if fault == "none" else []
+            while not held.check() and not (needed and all(held.counts[name] for name in needed)):
+                await asyncio.sleep(0.01)
+            assert re.search(found, await held.end())
+
+    run(scenario())
+
+
+def test_only_a_long_run_fails_for_a_count_of_zero():
+    assert check_exercised({"renewals": 0, "transactions": 3}, 60) == "in 60 s there were no renewals"
+    assert check_exercised({"renewals": 0, "transactions": 3}, 59) == ""
+    assert check_exercised({"renewals": 1, "transactions": 3}, 60) == ""
 
 
 class TestTimeline:
