@@ -17,7 +17,7 @@ from benchmarks.builds import HERE, ROOT, NotBuiltError
 from benchmarks.results import where
 from benchmarks.versus.cluster import ClusterError
 from benchmarks.versus.measuring import LATENCY_TIMES, by_cluster, job_of, measure
-from benchmarks.versus.ours import build_of, checkout_path
+from benchmarks.versus.ours import build_of, checkout_path, installed_build
 from benchmarks.versus.profile import profile, show_profile
 from benchmarks.versus.results import COLUMNS, LEGEND, Result, Run, Sample
 from benchmarks.versus.rows import BEFORE, FAILOVER, RESTART, ROWS, Load, Row, rows_beside_before
@@ -83,7 +83,7 @@ def compare(console: Console, every: Mapping[str, Side], rows: Sequence[Row], op
     console.print(terminal_table(LEGEND, COLUMNS, [one.cells() for one in results]))
     for note in run.notes():
         console.print(note, markup=False)
-    is_other_run = options.match or options.before or options.interpreted
+    is_other_run = options.match or options.before or options.interpreted or options.installed
     if options.output is not None:
         options.output.mkdir(parents=True, exist_ok=True)
         run.write(options.output / RESULTS.name)
@@ -107,9 +107,13 @@ def chosen_sides(loads: Sequence[Load], options: argparse.Namespace) -> dict[str
     """Return the sides of these loads, by name."""
     every = peers()
     for suffix, checkout in (("", ROOT), (BEFORE, options.before)):
-        if checkout is not None:
+        if checkout is None:
+            continue
+        if options.installed and not suffix:
+            build = installed_build(options.installed, sampled=options.profile)
+        else:
             build = build_of(checkout, interpreted=options.interpreted, sampled=options.profile)
-            every |= {name + suffix: side for name, side in our_sides(build).items()}
+        every |= {name + suffix: side for name, side in our_sides(build).items()}
     return {load.side: every[load.side] for load in loads}
 
 
@@ -130,6 +134,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--before", type=checkout_path, metavar="CHECKOUT", help="compare with that checkout, in place of the peers")
     add("--profile", action="store_true", help="instead: where the time of our nodes goes, by function")
     add("--interpreted", action="store_true", help="do not compile our nodes, and do not build uvloop")
+    add("--installed", type=checkout_path, metavar="SITE_PACKAGES", help="run our nodes on this compiled install")
     add("--look", action="store_true", help="has no effect: a missed target is only printed")
     add("--output", type=Path, metavar="FOLDER", help="store the run there, even if it is not a complete one")
     add("--draw", action="store_true", help=f"only draw the chart again, from {RESULTS.name}")
@@ -146,6 +151,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     rows = [row for row in (rows_beside_before() if options.before else ROWS) if options.match in row.label]
     if options.before and not (options.before / "examples" / "own_loop").is_dir():
         rows = [row for row in rows if not row.ours.side.startswith("own_loop")]
+    if options.before and not (options.before / "examples" / "raftexample" / "store" / "leases.py").is_file():
+        rows = [row for row in rows if not row.ours.is_cost]
     loads = chosen_loads(rows, options)
     if not loads or options.rounds < 1 or options.seconds <= 0:
         parser.error("nothing is left to measure")

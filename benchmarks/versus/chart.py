@@ -38,7 +38,7 @@ def write(path: Path, run: Run) -> None:
     """Draw a panel for each pair. The picture has its own white ground, so the page's colour does not matter."""
     mpl.rcParams["svg.hashsalt"] = "pyraft"  # the same run gives the same file
     # A run is too short for raftexample's default policy to make a snapshot, so those rows would flatter it.
-    shown = [one for one in run.results if not one.row.ours.default_snapshots]
+    shown = [one for one in run.results if not (one.row.ours.default_snapshots or one.row.ours.is_cost)]
     panels = {sides: found for sides in _PANELS if (found := [one for one in shown if _sides(one) == sides])}
     if not panels:
         raise ValueError("the run has no row of etcd or dragonboat")

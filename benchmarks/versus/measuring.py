@@ -14,7 +14,7 @@ from typing import Final
 
 from benchmarks.versus.cluster import Cluster, ClusterError, Command, Place
 from benchmarks.versus.results import Sample
-from benchmarks.versus.rows import DELETE, FAILOVER, RESTART, Load
+from benchmarks.versus.rows import DELETE, FAILOVER, GRANT, RESTART, Load
 from benchmarks.versus.sides import Answer, Job, Side, client_address
 
 LATENCY_TIMES: Final = 6
@@ -33,7 +33,7 @@ _POLL_SECONDS: Final = 0.005
 
 def by_cluster(loads: Sequence[Load]) -> list[list[Load]]:
     """Return the loads of one side in lists that can share a cluster. A load that spoils the cluster comes last."""
-    ordered = sorted(loads, key=lambda load: (load.setup, load.kind in (FAILOVER, DELETE)))
+    ordered = sorted(loads, key=lambda load: (load.setup, load.kind in (FAILOVER, DELETE, GRANT)))
     return [list(same) for _, same in groupby(ordered, key=lambda load: load.setup)]
 
 
@@ -62,7 +62,8 @@ def job_of(load: Load, seconds: float) -> Job:
     times = _DEFAULT_SNAPSHOTS_TIMES if load.default_snapshots else LATENCY_TIMES
     kind, length = ("fixed_rate", seconds * times) if load.rate else (load.kind, seconds)
     warm_up = min(seconds, _WARM_UP_SECONDS)
-    return Job(kind, load.clients, load.value_bytes, warm_up, length, load.keys, load.rate, load.at_follower)
+    job = Job(kind, load.clients, load.value_bytes, warm_up, length, load.keys, load.rate, load.at_follower)
+    return replace(job, batch=load.batch, leases=load.leases, watches=load.watches)
 
 
 def measure(side: Side, loads: Sequence[Load], seconds: float, step: Callable[[str], None]) -> dict[Load, Sample]:
@@ -77,7 +78,7 @@ def measure(side: Side, loads: Sequence[Load], seconds: float, step: Callable[[s
                 run = {FAILOVER: _failover, RESTART: _restart}.get(load.kind, steady)
                 answers[job] = run(side, cluster, load, job)
             answer = answers[job]
-            figure = answer[load.kind if load.is_time else "a_second"]
+            figure = answer["microseconds" if load.is_cost else load.kind if load.is_time else "a_second"]
             samples[load] = Sample(figure, answer.get("microseconds"), answer.get("snapshots"))
     return samples
 
@@ -85,7 +86,7 @@ def measure(side: Side, loads: Sequence[Load], seconds: float, step: Callable[[s
 def steady(side: Side, cluster: Cluster, load: Load, job: Job) -> Answer:
     """Put a job on its node. Add to its answer the `microseconds` for a request, and at a fixed rate the `snapshots`.
 
-    Raises ClusterError, OSError.
+    For a cost, the client takes the `microseconds` itself, without its preparations. Raises ClusterError, OSError.
     """
 
     def used() -> float:
@@ -103,6 +104,8 @@ def steady(side: Side, cluster: Cluster, load: Load, job: Job) -> Answer:
 
     leader = cluster.places[cluster.leader(side.nodes.leader)]
     follower = next(place for place in cluster.places.values() if place is not leader)
+    if load.is_cost:
+        job = replace(job, nodes=tuple(cluster.process(id).pid for id in cluster.places))
     made_before, used_before = made(), used()
     with ThreadPoolExecutor(len(cluster.places)) as threads:
         asked = threads.map(make_snapshots, cluster.places.values())
@@ -114,7 +117,7 @@ def steady(side: Side, cluster: Cluster, load: Load, job: Job) -> Answer:
     if load.forces_snapshots and not snapshots:
         raise ClusterError(f"{load.side}: the leader made no snapshot meanwhile")
     microseconds = 1e6 * (used() - used_before) / max(1, answer["requests"])
-    return {**answer, "microseconds": microseconds, "snapshots": snapshots if job.rate else None}
+    return {"microseconds": microseconds, **answer, "snapshots": snapshots if job.rate else None}
 
 
 def _failover(side: Side, cluster: Cluster, load: Load, job: Job) -> Answer:

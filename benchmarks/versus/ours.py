@@ -51,12 +51,17 @@ class Build:
 
 
 def checkout_path(text: str) -> Path:
-    """Convert the argument of `--before`."""
+    """Convert the argument of `--before` or `--installed`."""
     path = Path(text).resolve()
     # Nodes would not fail on another directory: they would import the installed package, and measure that.
     if not (path / "pyraft" / "__init__.py").is_file():
-        raise argparse.ArgumentTypeError(f"{text} is not a checkout of pyraft")
+        raise argparse.ArgumentTypeError(f"{text} is not a checkout or an install of pyraft")
     return path
+
+
+def installed_build(site_packages: Path, *, sampled: bool = False) -> Build:
+    """Return the build of a compiled install for this version of Python, with the extra `fast`."""
+    return Build(compiled=True, find=lambda: (site_packages, builds.fast()), sampled=sampled)
 
 
 def build_of(checkout: Path, *, interpreted: bool, sampled: bool = False) -> Build:

@@ -16,7 +16,7 @@ COLUMNS: Final = (
     *("ours / theirs: load", "unit", "ours", "theirs", "ratio", "by round"),
     *("target", "", "our µs", "their µs"),
 )
-LEGEND: Final = "Requests a second or milliseconds, and processor time of three nodes for one request; medians."
+LEGEND: Final = "Requests a second or a time, and processor time of three nodes for one request; medians."
 
 
 @dataclass(frozen=True)
@@ -67,7 +67,7 @@ class Result:
 
     def cells(self) -> list[str]:
         """Return its line of the table."""
-        unit, bound = ("ms", "≤") if self.row.ours.is_time else ("/s", "≥")
+        unit, bound = self.row.ours.unit, "≤" if self.row.ours.is_time else "≥"
         rounds = (_divide(one.figure, other.figure) for one, other in zip(self.ours, self.theirs, strict=True))
         costs = (
             [one.microseconds for one in side if one.microseconds is not None] for side in (self.ours, self.theirs)

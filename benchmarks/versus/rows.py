@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import asdict, dataclass, replace
 from typing import Final
 
 PERCENTILES: Final = ("p50", "p99", "p99.9")
@@ -14,6 +14,18 @@ RESTART: Final = "restart"
 """A kind of load: a follower is stopped. Its figure is the time from its next start until it serves a read."""
 DELETE: Final = "delete"
 """A kind of load that uses up the cluster's keys."""
+GRANT: Final = "grant"
+"""A kind of load that leaves many leases behind."""
+COSTS: Final = {
+    "expire": "expiring {batch:,} keys, {each:,} to a lease",
+    "delete_prefix": "deleting a prefix of {batch:,} keys",
+    "unwatched_write": "a write that none of {watches:,} watches shows, {clients} clients",
+    "watched_write": "a write that {watches:,} watches show, {clients} clients",
+    "awaited_write": "a write that {watches:,} watches show before the next",
+    "renew": "renewing a lease, {clients} clients",
+    GRANT: "granting a lease, {clients} clients",
+}
+"""Kinds of load whose figure is the processor time of the nodes for one operation, each with its label."""
 BEFORE: Final = " before"
 """Ends the name of a side of ours that runs another checkout."""
 _KEYS: Final = 50_000
@@ -34,17 +46,33 @@ class Load:
     """For a percentile: the nodes make snapshots by their default policy, and are asked for none."""
     at_follower: bool = False
     """The clients ask a follower in place of the leader."""
+    batch: int = 0
+    """For a cost: the keys that one operation removes."""
+    leases: int = 0
+    """For an expiry: the leases over which those keys are spread."""
+    watches: int = 0
+    """For a cost: the watches that are open meanwhile."""
+
+    @property
+    def is_cost(self) -> bool:
+        """True if its kind is one of COSTS."""
+        return self.kind in COSTS
 
     @property
     def is_time(self) -> bool:
-        """True if its figure is in milliseconds, and less is better; otherwise it is in requests a second."""
-        return self.kind in (*PERCENTILES, FAILOVER, RESTART)
+        """True if its figure is a time, and less is better; otherwise it is in requests a second."""
+        return self.is_cost or self.kind in (*PERCENTILES, FAILOVER, RESTART)
 
     @property
-    def setup(self) -> tuple[int, bool, bool]:
+    def unit(self) -> str:
+        """The unit of its figure."""
+        return "µs" if self.is_cost else "ms" if self.is_time else "/s"
+
+    @property
+    def setup(self) -> tuple[int, bool, bool, bool]:
         """What the loads of a side must have in common to share a cluster."""
         needs_untouched_cluster = self.kind in (RESTART, DELETE)  # no forced snapshots, and no killed node
-        return self.keys, self.default_snapshots, needs_untouched_cluster
+        return self.keys, self.default_snapshots, needs_untouched_cluster, self.is_cost
 
     @property
     def forces_snapshots(self) -> bool:
@@ -54,6 +82,8 @@ class Load:
     @property
     def label(self) -> str:
         """Its name, without the side."""
+        if self.is_cost:
+            return "cost of " + COSTS[self.kind].format(**asdict(self), each=self.batch // max(1, self.leases))
         if self.kind == FAILOVER:
             return "kill -9 to the next write"
         if self.kind == RESTART:
@@ -101,6 +131,11 @@ def _latencies(
     return [Row(load, replace(load, side=theirs), targets.get(load.kind)) for load in loads]
 
 
+def _cost(kind: str, clients: int = 1, *, batch: int = 0, leases: int = 0, watches: int = 0) -> Row:
+    load = Load("raftexample", kind, clients, batch=batch, leases=leases, watches=watches)
+    return Row(load, replace(load, side="etcd"), 0.5)
+
+
 ROWS: Final = (
     *_rows("raftexample", "etcd", "put", {1: 1.2, 16: 1.6, 64: 1.8, 256: 1.9}),
     *_rows("raftexample", "etcd", "get", {1: 1.6, 64: 1.6}),
@@ -115,6 +150,14 @@ ROWS: Final = (
     *_latencies("raftexample", "etcd", 1000, {}, default_snapshots=True),
     *_rows("raftexample", "etcd", FAILOVER, {1: 1.0}, keys=_KEYS),
     *_rows("raftexample", "etcd", RESTART, {1: None}, keys=_KEYS),
+    _cost("expire", batch=10_000, leases=1),
+    _cost("expire", batch=10_000, leases=1000),
+    _cost("delete_prefix", batch=1000),
+    _cost("unwatched_write", 16, watches=1000),
+    _cost("watched_write", 16, watches=1000),
+    _cost("awaited_write", watches=1000),
+    _cost("renew", 16),
+    _cost(GRANT, 16),
     *_rows("host", "dragonboat", "propose", {1: 1.5, 16: 1.6, 256: 1.3, 1024: 1.0}),
     *_rows("host", "hashicorp", "propose", {1: 1.4, 16: 3.0, 256: 1.7, 1024: 1.2}),
     Row(Load("host", "propose_all", 1024), Load("dragonboat", "propose", 1024), 1.1),

@@ -37,10 +37,15 @@ class Job:
     """For a failover: the leader's process, which the client kills."""
     followers: tuple[str, ...] = ()
     """For a failover: where the other nodes listen for clients."""
+    nodes: tuple[int, ...] = ()
+    """For a cost: the processes whose time the client reads. The other fields are those of `Load`."""
+    batch: int = 0
+    leases: int = 0
+    watches: int = 0
 
 
 Answer = Mapping[str, Any]
-"""`requests`, and `a_second` or milliseconds by the kind of load; or `error`."""
+"""`requests`, and `a_second`, `microseconds` or milliseconds by the kind of load; or `error`."""
 
 
 @dataclass(frozen=True)

@@ -16,13 +16,13 @@ from benchmarks.versus import __main__ as versus
 from benchmarks.versus import many_groups
 from benchmarks.versus.__main__ import main
 from benchmarks.versus.asking import ask
-from benchmarks.versus.cluster import ClusterError
+from benchmarks.versus.cluster import ClusterError, Place
 from benchmarks.versus.measuring import by_cluster, job_of, measure
 from benchmarks.versus.nodes import key_loads
 from benchmarks.versus.ours import Build
 from benchmarks.versus.profile import package_shares, read_stacks, shares
 from benchmarks.versus.results import Result, Run, Sample
-from benchmarks.versus.rows import DELETE, FAILOVER, PERCENTILES, RESTART, ROWS, Load
+from benchmarks.versus.rows import DELETE, FAILOVER, GRANT, PERCENTILES, RESTART, ROWS, Load
 from benchmarks.versus.sides import Side, client_address, our_sides
 from pyraft import COMPILED
 
@@ -73,6 +73,57 @@ def test_lower_figure_counts_as_better_in_a_row_that_measures_time():
     assert Result(row, short, long).cells()[1:] == ["ms", "50.0", "1,000", "0.05", "0.05", "≤ 1.00", "kept", "", ""]
     assert Result(row, short, long).times_as_good == 20
     assert not Result(row, long, short).is_kept
+
+
+def test_cost_is_a_time_in_microseconds_and_the_goal_is_half_of_etcds():
+    row = row_of("cost of expiring 10,000 keys, 10 to a lease")
+    assert Result(row, [Sample(400)], [Sample(1000)]).cells()[1:8] == [
+        "µs",
+        "400",
+        "1,000",
+        "0.40",
+        "0.40",
+        "≤ 0.50",
+        "kept",
+    ]
+    assert not Result(row, [Sample(600)], [Sample(1000)]).is_kept
+
+
+def test_costs_have_their_own_cluster_on_which_granting_comes_last():
+    grant, put, renew = (Load("etcd", kind, 1) for kind in (GRANT, "put", "renew"))
+    assert by_cluster([grant, put, renew]) == [[put], [renew, grant]]
+
+
+def test_installed_flag_runs_our_nodes_on_that_install_and_compiles_nothing(results, checkouts, tmp_path, monkeypatch):
+    (tmp_path / "pyraft").mkdir()
+    (tmp_path / "pyraft" / "__init__.py").write_text("COMPILED = True")
+    paths = []
+
+    def measure(side, loads, *_):
+        if loads[0].side == "raftexample":
+            paths.append(side.nodes.command(Place(1, ("h", 1), {1: ("h", 2)}, tmp_path)).environment["PYTHONPATH"])
+        return dict.fromkeys(loads, Sample(7))
+
+    monkeypatch.setattr(versus, "measure", measure)
+    monkeypatch.setattr(Side, "build", lambda _: None)
+    monkeypatch.setattr(builds, "fast", lambda: tmp_path / "fast")
+    assert main(["--match", "cost of", "--installed", str(tmp_path)]) == 0
+    assert [path.startswith(str(tmp_path)) for path in paths] == [True] * 3
+    assert checkouts == []
+
+
+@pytest.mark.long
+@needs_nodes
+def test_cost_is_what_the_client_has_read_from_the_processes_of_all_nodes():
+    def client(place, job):
+        commands = [Path(f"/proc/{process}/cmdline").read_text() for process in job.nodes]
+        assert [f"node-{id}" in command for id, command in enumerate(commands, 1)] == [True] * 3
+        assert (job.kind, job.batch, job.leases) == ("expire", 10_000, 1000)
+        return {"requests": 1, "microseconds": 42}
+
+    load = row_of("10 to a lease").ours
+    side = replace(as_imported_here("raftexample"), load=client)
+    assert measure(side, [load], 0.05, lambda _: None)[load] == Sample(42, 42)
 
 
 def test_benchmark_workloads_with_equal_settings_share_a_cluster_and_the_failover_workload_runs_last():

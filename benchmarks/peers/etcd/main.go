@@ -12,6 +12,7 @@ import (
 	"load"
 	"load/stores"
 
+	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/etcdmain"
 )
@@ -72,6 +73,44 @@ func (s grpcStore) Watch(prefix string, report func(changes int)) error {
 		}
 	}()
 	return created.Err()
+}
+
+func (s grpcStore) PutAll(keys []string, value string, lease int64) error {
+	var puts []clientv3.Op
+	for _, key := range keys {
+		puts = append(puts, clientv3.OpPut(key, value, clientv3.WithLease(clientv3.LeaseID(lease))))
+	}
+	_, err := s.client.Txn(context.Background()).Then(puts...).Commit()
+	return err
+}
+
+func (s grpcStore) DeletePrefix(prefix string) (int, error) {
+	answer, err := s.client.Delete(context.Background(), prefix, clientv3.WithPrefix())
+	if err != nil {
+		return 0, err
+	}
+	return int(answer.Deleted), nil
+}
+
+func (s grpcStore) Grant(ttl int) (int64, error) {
+	answer, err := s.client.Grant(context.Background(), int64(ttl))
+	if err != nil {
+		return 0, err
+	}
+	return int64(answer.ID), nil
+}
+
+// Renewer keeps a stream open, as the client's KeepAlive does. Its KeepAliveOnce would open one for each renewal.
+func (s grpcStore) Renewer(lease int64) func() (int, error) {
+	stream, err := clientv3.RetryLeaseClient(s.client).LeaseKeepAlive(context.Background())
+	load.Check(err)
+	return func() (int, error) {
+		if err := stream.Send(&etcdserverpb.LeaseKeepAliveRequest{ID: lease}); err != nil {
+			return 0, err
+		}
+		answer, err := stream.Recv()
+		return int(answer.GetTTL()), err
+	}
 }
 
 func connect(address string, _ int) stores.Store {

@@ -72,6 +72,50 @@ func (s httpStore) Watch(prefix string, report func(changes int)) error {
 	return nil
 }
 
+func (s httpStore) PutAll(keys []string, value string, lease int64) error {
+	type put struct {
+		Put   string `json:"put"`
+		Value string `json:"value"`
+		Lease int64  `json:"lease,omitempty"`
+	}
+	var puts []put
+	for _, key := range keys {
+		puts = append(puts, put{key, value, lease})
+	}
+	transaction, err := json.Marshal(map[string]any{"do": puts})
+	load.Check(err)
+	return s.post("-/txn", transaction, &struct{}{})
+}
+
+func (s httpStore) DeletePrefix(prefix string) (int, error) {
+	var answer struct{ Results [1]struct{ Deleted int } }
+	err := s.post("-/txn", fmt.Appendf(nil, `{"do": [{"delete_prefix": %q}]}`, prefix), &answer)
+	return answer.Results[0].Deleted, err
+}
+
+func (s httpStore) Grant(ttl int) (int64, error) {
+	var answer struct{ Lease int64 }
+	err := s.post(fmt.Sprint("-/leases?ttl=", ttl), nil, &answer)
+	return answer.Lease, err
+}
+
+func (s httpStore) Renewer(lease int64) func() (int, error) {
+	return func() (int, error) {
+		var answer struct{ TTL int }
+		err := s.post(fmt.Sprint("-/leases/", lease), nil, &answer)
+		return answer.TTL, err
+	}
+}
+
+// post decodes the JSON of the answer.
+func (s httpStore) post(path string, body []byte, answer any) error {
+	data, err := s.do(http.MethodPost, path, bytes.NewReader(body))
+	if err != nil {
+		return err
+	}
+	return json.Unmarshal(data, answer)
+}
+
 func (s httpStore) do(method, key string, body io.Reader) ([]byte, error) {
 	request, err := http.NewRequest(method, s.url+key, body)
 	load.Check(err)

@@ -29,6 +29,12 @@ type Job struct {
 	// For "failover": the leader's process and the other nodes.
 	Process   int      `json:"process"`
 	Followers []string `json:"followers"`
+
+	// For a cost: the processes of the nodes, the keys that one operation removes, their leases, and the open watches.
+	Nodes   []int `json:"nodes"`
+	Batch   int   `json:"batch"`
+	Leases  int   `json:"leases"`
+	Watches int   `json:"watches"`
 }
 
 // Result has the requests a second after the warm-up, and the number of all that were answered.
@@ -42,6 +48,9 @@ type Result struct {
 	P50      float64 `json:"p50,omitempty"`
 	P99      float64 `json:"p99,omitempty"`
 	P999     float64 `json:"p99.9,omitempty"`
+
+	// For a cost: the processor time of the nodes for one request.
+	Microseconds float64 `json:"microseconds,omitempty"`
 }
 
 // Run repeats request for each client until the job's time is over. The first error ends it.

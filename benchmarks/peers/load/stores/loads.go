@@ -101,23 +101,39 @@ func deletions(s Store, job load.Job) load.Result {
 	return result
 }
 
+// watchCounts has the number of changes that each of some watches has shown.
+type watchCounts []atomic.Int64
+
+func (w watchCounts) open(watch int, s Store, prefix string) {
+	load.Check(s.Watch(prefix, func(changes int) { w[watch].Add(int64(changes)) }))
+}
+
+// reach waits until each watch has shown so many changes. It returns what is wrong if one shows more or fewer.
+func (w watchCounts) reach(changes int64) string {
+	began := time.Now()
+	for watch := range w {
+		for w[watch].Load() < changes && time.Since(began) < Patience {
+			time.Sleep(time.Millisecond)
+		}
+		if count := w[watch].Load(); count != changes {
+			return fmt.Sprintf("a watch has shown %d of %d changes", count, changes)
+		}
+	}
+	return ""
+}
+
 // watchedWrites is the load "put" while watches show every write, each over a connection of its own.
 // The time that the slowest watch needs after the last write counts as a part of the measurement.
 func watchedWrites(connect Connect, address string, job load.Job) load.Result {
 	own := newOwnKeys(connect(address, job.Clients), job)
-	shown := make([]atomic.Int64, watches)
+	shown := make(watchCounts, watches)
 	for watch := range shown {
-		load.Check(connect(address, 1).Watch(ownPrefix, func(changes int) { shown[watch].Add(int64(changes)) }))
+		shown.open(watch, connect(address, 1), ownPrefix)
 	}
 	result := own.run(job, "put")
 	ended := time.Now()
-	for watch := 0; watch < watches && result.Error == ""; watch++ {
-		for shown[watch].Load() < result.Requests && time.Since(ended) < Patience {
-			time.Sleep(time.Millisecond)
-		}
-		if count := shown[watch].Load(); count != result.Requests {
-			result.Error = fmt.Sprintf("a watch has shown %d of %d writes", count, result.Requests)
-		}
+	if result.Error == "" {
+		result.Error = shown.reach(result.Requests)
 	}
 	result.Rate *= job.Seconds / (job.Seconds + time.Since(ended).Seconds())
 	return result

@@ -25,6 +25,14 @@ type Store interface {
 	Page(prefix string, limit int) ([][]byte, error)
 	// Watch returns once the watch is open. From then on, it reports the number of new changes below the prefix.
 	Watch(prefix string, report func(changes int)) error
+	// PutAll writes keys in one transaction, and attaches them to a lease unless that is 0.
+	PutAll(keys []string, value string, lease int64) error
+	// DeletePrefix returns the number of keys that it has deleted.
+	DeletePrefix(prefix string) (int, error)
+	// Grant begins a lease of so many seconds, and returns its id.
+	Grant(ttl int) (int64, error)
+	// Renewer returns a function that renews a lease in the store's cheapest way, and returns its time to live.
+	Renewer(lease int64) func() (int, error)
 }
 
 // staleReads is a Store whose Get is its StaleGet.
@@ -49,6 +57,16 @@ func run(connect Connect, address string, job load.Job) load.Result {
 		return pages(connect(address, job.Clients), job)
 	case "watched_put":
 		return watchedWrites(connect, address, job)
+	case "grant":
+		return grants(connect(address, job.Clients), job)
+	case "renew":
+		return renewals(connect(address, job.Clients), job)
+	case "expire":
+		return expiry(connect(address, preparing), job)
+	case "delete_prefix":
+		return prefixDeletions(connect(address, preparing), job)
+	case "unwatched_write", "watched_write", "awaited_write":
+		return writesBesideWatches(connect, address, job)
 	}
 	return newOwnKeys(connect(address, job.Clients), job).run(job, job.Kind)
 }
