@@ -13,8 +13,8 @@ from pyraft.host import NewerVersionError, Request
 from pyraft.host.support import FailedRequestError
 from pyraft.service import State
 from pyraft.service.api import STATES
-from pyraft.service.locks.envelope import ENVELOPE, unwrap
 from pyraft.service.statemachine.capabilities import PROGRAM, Program
+from pyraft.service.statemachine.envelope import ENVELOPE, unwrap
 from pyraft.service.statemachine.machine import BEGIN, Machine
 from pyraft.service.statemachine.protocol_versions import LEVELS
 from pyraft.service.statemachine.schema import Schema

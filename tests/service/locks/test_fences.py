@@ -11,7 +11,7 @@ from shops import Shop
 
 from pyraft.host import RequestRefusedError, TermChangedError
 from pyraft.service import CommandError, LockLostError, Service, Table, unfenced
-from pyraft.service.locks.envelope import ENVELOPE, wrap
+from pyraft.service.statemachine.envelope import ENVELOPE, wrap
 from pyraft.service.statemachine.protocol_versions import raise_level
 from pyraft.service.store.state import PartsState
 from rafttest.service import run, start_cluster
