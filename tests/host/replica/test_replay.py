@@ -167,3 +167,20 @@ def test_state_that_outlives_the_process_is_not_compared():
         assert await outcome(hosts, Outside) == []
 
     play(scenario, 1)
+
+
+def test_digest_that_raises_before_the_first_entry_fails_only_that_opening():
+    class Broken(Notebook):
+        def digest(self):
+            raise KeyError("not connected")
+
+    async def scenario(hosts):
+        host = await hosts.start(1)
+        with pytest.raises(KeyError):
+            await hosts.on(1, host.open_group("main", Broken()))
+        await hosts.open_group(1, "main")
+        await hosts.propose(1, b"paid")
+        await asyncio.sleep(10)
+        assert await hosts.read(1) == [b"paid"]
+
+    play(scenario, 1)
