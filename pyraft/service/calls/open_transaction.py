@@ -8,11 +8,19 @@ from __future__ import annotations
 
 import os
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 if TYPE_CHECKING:
     from pyraft.service.calls.callers import Caller
-    from pyraft.service.tables.attempt import Attempt
+
+
+class Attempt(Protocol):
+    """One run of a transaction's function, for `caller` in the process with the id `process`."""
+
+    caller: Caller
+    process: int
+    is_open: bool
+
 
 RUNNING: Final[ContextVar[Attempt | None]] = ContextVar("pyraft.service.transaction", default=None)
 
