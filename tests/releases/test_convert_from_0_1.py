@@ -119,7 +119,7 @@ async def check_today(nodes, expected):
     """Every running node has exactly these keys, and compare-and-set works on them."""
     async with Client(nodes.urls) as client:
         for id in nodes.running():
-            assert (await nodes.until("all keys", partial(client.read_all, id)))[1] == expected
+            assert (await nodes.until("all keys", partial(client.export, id)))[1] == expected
         key = min(expected)
         revision = (await nodes.until("a key", partial(client.find, id, key))).revision
         session = await nodes.until("a session", partial(client.register, id))

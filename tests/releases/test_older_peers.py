@@ -46,7 +46,7 @@ def test_node_beside_0_17_says_why_it_does_not_serve_and_a_restart_of_all_keeps_
             await nodes.end("stop", 1, 2, 3)
             nodes.run(TODAY, 1, 2, 3)
             for id in (1, 2, 3):
-                assert (await nodes.until("all keys", partial(client.read_all, id)))[1] == written
+                assert (await nodes.until("all keys", partial(client.export, id)))[1] == written
 
     with Nodes(tmp_path, 3, ["--tick-ms", "50"]) as nodes:
         asyncio.run(scenario())

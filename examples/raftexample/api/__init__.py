@@ -10,7 +10,8 @@ Its modules:
     writes        from a command to its response; idempotency keys
     watches       streams of changes
     feeds         which changes go to which watch
-    exports       streams of all keys as of one revision
+    exports       streams of keys as of one revision
+    identity      the id by which those streams name their store
     members       members, leadership
     go_routes     the paths of etcd's raftexample
     changes       membership changes in JSON

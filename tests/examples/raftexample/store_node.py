@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Coroutine
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -14,7 +15,7 @@ from yarl import URL
 
 from examples.raftexample.node import Node
 from examples.raftexample.settings import parse
-from examples.raftexample.store import Store
+from examples.raftexample.store import Store, formats
 from pyraft.processes import free_ports
 
 
@@ -67,6 +68,12 @@ async def following(directory: Path) -> AsyncIterator[Client]:
         await until(lambda: 2 in ask.node.group.members.ids)
         assert (await ask("GET", "/nothing"))[0] == 404
         yield ask
+
+
+def announce_only(monkeypatch, format: int) -> None:
+    """Let the nodes that start from now on behave like a release whose newest format is `format`."""
+    monkeypatch.setattr(formats, "COMMON", format)
+    monkeypatch.setattr(formats, "VERSIONS", replace(formats.VERSIONS, newest=format))
 
 
 def run(scenario: Coroutine[Any, Any, None]) -> None:

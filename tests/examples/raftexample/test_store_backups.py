@@ -10,11 +10,13 @@ from urllib.error import HTTPError
 
 import pytest
 from store_cluster import StoreCluster
+from store_node import announce_only
 
 from examples.raftexample.__main__ import main as raftexample
 from examples.raftexample.api import exports
 from examples.raftexample.client import Client, UnavailableError
 from examples.raftexample.ctl import backup_file, main
+from examples.raftexample.ctl.backup_file import NO_LEASES
 from examples.raftexample.revisions import revision_beyond
 from examples.raftexample.store import formats
 from pyraft.host.recovery import recover
@@ -65,7 +67,7 @@ def test_damaged_backup_is_refused_or_yields_the_original_data(file):
     for data in damaged:
         file.write_bytes(data)
         try:
-            assert backup_file.read(file) == (sorted(VALUES.items()), 18), data
+            assert backup_file.read(file) == (sorted(VALUES.items()), 18, NO_LEASES), data
         except InputError:
             refused += 1
     assert refused > 0.8 * len(damaged)
@@ -75,7 +77,7 @@ def test_damaged_backup_is_refused_or_yields_the_original_data(file):
 def test_backup_saved_with_another_encoding_and_crlf_still_verifies(file, encoding):
     lines = [json.dumps(json.loads(line), ensure_ascii=False) for line in file.read_text().splitlines()]
     file.write_bytes("\r\n".join([*lines, "", " "]).encode(encoding))
-    assert backup_file.read(file) == (sorted(VALUES.items()), 18)
+    assert backup_file.read(file) == (sorted(VALUES.items()), 18, NO_LEASES)
 
 
 def test_backup_lines_keep_the_key_and_value_fields_of_version_1(file):
@@ -85,7 +87,7 @@ def test_backup_lines_keep_the_key_and_value_fields_of_version_1(file):
 
 def test_backup_of_an_empty_store_reads_back_with_its_revision(file):
     backup_file.write(file, 7, {})
-    assert backup_file.read(file) == ([], 7)
+    assert backup_file.read(file) == ([], 7, NO_LEASES)
 
 
 def test_failed_backup_keeps_the_previous_backup_file(file, monkeypatch):
@@ -148,7 +150,7 @@ def test_revision_jumps_past_lost_writes_only_on_the_first_start_after_disaster_
         return json.loads(ctl(cluster, "--json", "put", "a", "1")[1])["revision"]
 
     with monkeypatch.context() as patch:
-        patch.setattr(formats, "COMMON", format)
+        announce_only(patch, format)
         with StoreCluster(tmp_path / "store", 3) as cluster:
             first = write(cluster)
             assert cluster.nodes[1].store.format == format
@@ -201,7 +203,8 @@ def test_export_holds_one_revision_although_keys_are_deleted_changed_or_added_wh
     with StoreCluster(tmp_path, 1) as cluster:
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
         with opener.open(f"{cluster.url(1)}/-/export", timeout=30) as stream:
-            assert json.loads(stream.readline()) == {"revision": cluster.nodes[1].store.revision, "keys": 30}
+            head = json.loads(stream.readline())
+            assert (head["revision"], head["keys"]) == (cluster.nodes[1].store.revision, 30)
             assert ask(cluster, "DELETE", "/29") == 204
             assert ask(cluster, "PUT", "/28") == 204
             assert ask(cluster, "PUT", "/30") == 204

@@ -12,6 +12,7 @@ from store_cluster import StoreCluster
 from waiting import blocking_until
 
 from examples.raftexample.client import Client
+from examples.raftexample.cluster import Cluster
 from pyraft.admin import write_secret
 from rafttest.cli.view import find_chromium
 
@@ -75,6 +76,21 @@ def test_dashboard_shows_the_role_and_lag_of_members(page: Browser, cluster: Sto
     for id in (1, 3, 5):
         until(page, row(id, ".lag"), "up to date")
     assert page.run(row(4, ".term")) == "\N{EN DASH}"
+
+
+def test_dashboard_counts_the_leases_if_there_are_any(page: Browser, cluster: StoreCluster) -> None:
+    async def ask(call, *arguments):
+        async with Cluster(list(cluster.urls().values())) as store:
+            return await call(store, *arguments)
+
+    ending = f"{text('#size')}.split('MiB').pop()"
+    ids = []
+    for shown in (", 1 lease", ", 2 leases"):
+        ids.append(cluster.run(ask(Cluster.grant, 600)))
+        until(page, ending, shown)
+    for id in ids:
+        cluster.run(ask(Cluster.revoke, id))
+    until(page, ending, "")
 
 
 def test_dashboard_offers_each_member_only_the_buttons_that_its_role_and_state_allow(

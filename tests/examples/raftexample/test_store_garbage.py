@@ -35,6 +35,16 @@ async def put_once(client, node):
     await client.put(node, "a", b"1", once=Once(await client.register(node), 1))
 
 
+async def use_a_lease(client, node):
+    lease = await client.grant(node, 600)
+    await client.put(node, "leased", b"1", lease=lease)
+    await client.renew(node, lease)
+    await client.lease(node, lease)
+    await client.revoke(node, lease)
+    await fails(RefusedError, client.renew(node, lease))
+    await fails(RefusedError, client.run(node, {"do": [{"put": "a", "value": "", "lease": lease}]}))
+
+
 async def get(url):
     async with aiohttp.ClientSession() as session, session.get(url) as response:
         assert response.status == 200
@@ -58,6 +68,8 @@ async def count(urls, node):
             "delete": lambda: client.delete(node, "long"),
             "page": lambda: client.page(node),
             "transaction": lambda: client.transact(node, write_all({b"a": b"2"})),
+            "results": lambda: client.run(node, {"do": [{"get": "a"}, {"delete_prefix": "long"}]}),
+            "lease": lambda: use_a_lease(client, node),
             "failed condition": lambda: fails(ConditionFailedError, client.put(node, "a", b"1", revision=0)),
             "expired session": lambda: fails(Exception, client.put(node, "a", b"1", once=Once(999_999, 1))),
             "wrong transaction": lambda: fails(BadRequestError, client.transact(node, {"none": 1})),

@@ -187,7 +187,7 @@ def test_every_write_is_answered_and_no_acknowledged_one_is_lost_when_the_leader
                     await asyncio.sleep(0.01)
                 is_over.set()
                 await asyncio.gather(*loads)
-                _, values = await client.read_all(leader % 3 + 1)
+                _, values = await client.export(leader % 3 + 1)
                 return set(values)
 
         stored = cluster.run(scenario())

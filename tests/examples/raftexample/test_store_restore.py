@@ -11,6 +11,7 @@ import pytest
 from processes import QUICK, Scenario, run
 from store_cluster import StoreCluster
 
+from examples.raftexample import ctl
 from examples.raftexample import restore as command
 from examples.raftexample.api import MAX_KEY_BYTES, MAX_VALUE_BYTES
 from examples.raftexample.client import Client
@@ -42,7 +43,7 @@ DAMAGES = {
     "the file is empty": lambda _: b"\n",
     "its checksum does not match": lambda whole: whole.replace(b"pay 1", b"pay 9"),
     "it has 1 keys, and was written with 3": lambda whole: whole.splitlines()[0],
-    "use a newer raftexample": lambda whole: whole.replace(b'"version": 2', b'"version": 3'),
+    "use a newer raftexample": lambda whole: whole.replace(b'"version": 2', b'"version": 4'),
     "several backups in one file": lambda whole: whole * 2,
     "it has two values": lambda _: LINE + LINE.replace(b"1", b"2"),
     "line 2: expected a backup": lambda _: LINE + b"[]",
@@ -102,6 +103,12 @@ def test_no_node_starts_after_an_interrupted_restore_until_it_is_run_again(file,
         served(file.parent)
     assert restore(file) == 0
     assert served(file.parent).keys() == VALUES.keys()
+
+
+def test_ctl_names_the_command_that_restores(file, capsys):
+    with pytest.raises(SystemExit, match="2"):
+        ctl.main(["restore", str(file)])
+    assert "run `raftexample restore FILE`" in capsys.readouterr().err
 
 
 def test_node_that_joins_is_not_restored(file, capsys):

@@ -8,8 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from store_cluster import StoreCluster
-from store_node import run, serving
+from store_node import announce_only, node_of, run, serving
 from waiting import until
 
 from examples.raftexample import ctl
@@ -18,6 +17,7 @@ from examples.raftexample.client import Client, RefusedError, UnavailableError, 
 from examples.raftexample.cluster_processes import ClusterProcesses
 from examples.raftexample.load import Load
 from examples.raftexample.node import EXIT_REFUSED
+from examples.raftexample.operation import events
 from examples.raftexample.store import (
     NEWEST_FORMAT,
     Store,
@@ -29,7 +29,7 @@ from examples.raftexample.store import (
     raise_format,
 )
 from examples.raftexample.store.commands import Outcome, Reply
-from pyraft.host import NewerVersionError, Request
+from pyraft.host import Host, NewerVersionError, Request
 
 LIMITS = {3: 200_000, 4: 1_000_000}
 VERSIONS = f"""
@@ -50,6 +50,15 @@ template.main()
 """
 """Starts nodes whose newest format is their first argument."""
 VALUE = bytes(100_000)
+NEED_FORMAT_7 = [
+    ("POST", "/-/leases?ttl=5"),
+    *((method, "/-/leases/1") for method in ("POST", "GET", "DELETE")),
+    ("PUT", "/a?lease=1", b""),
+    ("POST", "/-/txn", b'{"do": [{"put": "a", "value": "", "lease": 1}]}'),
+    ("POST", "/-/txn", b'{"do": [{"get": "a"}]}'),
+    ("POST", "/-/txn", b'{"do": [{"delete_prefix": "a"}]}'),
+    ("POST", "/-/txn", b'{"do": [{"put": "a", "value": ""}], "else": []}'),
+]
 
 
 def reply(store: Store, data: bytes) -> Reply:
@@ -193,10 +202,10 @@ def test_store_that_was_left_at_an_old_format_raises_it_and_keeps_its_keys(
 ) -> None:
     async def scenario() -> None:
         with monkeypatch.context() as patch:
-            patch.setattr(formats, "COMMON", format)
+            announce_only(patch, format)
             async with serving(tmp_path) as ask:
                 assert (await ask("PUT", "/a", VALUE))[0] == 204
-                assert ask.node.store.format == format
+                await until(lambda: ask.node.store.format == format)
         async with serving(tmp_path) as ask:
             assert (await ask("GET", "/a"))[:2] == (200, VALUE)
             await until(lambda: ask.node.store.format == formats.COMMON)
@@ -204,28 +213,50 @@ def test_store_that_was_left_at_an_old_format_raises_it_and_keeps_its_keys(
     run(scenario())
 
 
-@pytest.mark.long
-def test_new_store_gets_the_common_format_although_an_initial_member_has_stopped(tmp_path: Path) -> None:
-    with StoreCluster(tmp_path, 3) as cluster:
-        cluster.run(until(lambda: all(one.group.leader for one in cluster.nodes.values())))
-        cluster.stop(3)
-        cluster.run(until(lambda: cluster.nodes[1].store.format == formats.COMMON))
+@pytest.mark.slow
+@pytest.mark.parametrize(("announced", "format"), [(0, 6), (6, 6), (7, 7)])
+def test_new_store_waits_for_a_members_announcement_and_gets_no_format_that_it_lacks(
+    tmp_path, monkeypatch, announced, format
+):
+    monkeypatch.setattr(events, "_ANNOUNCING_SECONDS", 30.0 if announced else 0.5)
+
+    async def scenario():
+        async with node_of(tmp_path, "--cluster", "http://127.0.0.1:0") as ask:
+            await ask.node.group.read()
+            assert (await ask("PUT", "/early", b""))[0] == 204
+            if announced:
+                assert (await ask("POST", "/-/leases?ttl=5"))[0] == 503
+            ask.node.group.announce(formats.FEATURE, announced)
+            await until(lambda: ask.node.store.format != formats.OLDEST)
+            assert ask.node.store.format == format
+
+    async def open_silently(*arguments, open_group=Host.open_group, **options):
+        group = await open_group(*arguments, **options)
+        group.announce(formats.FEATURE, 0)
+        return group
+
+    monkeypatch.setattr(Host, "open_group", open_silently)
+    run(scenario())
 
 
 @pytest.mark.slow
 def test_store_format_upgrade_gets_503_until_all_members_announce_support_for_the_format(tmp_path, monkeypatch):
-    monkeypatch.setattr(formats, "COMMON", 4)
-    monkeypatch.setattr("examples.raftexample.api.keys.COMMON", 4)
-
     async def scenario():
+        with monkeypatch.context() as patch:
+            announce_only(patch, 6)
+            async with serving(tmp_path) as ask:
+                await until(lambda: ask.node.store.format == 6)
         async with serving(tmp_path) as ask:
             ask.node.group.announce(formats.FEATURE, 0)
-            status, body, _ = await ask("POST", "/-/format?to=5")
-            assert (status, b"members [1] have not announced format 5" in body) == (503, True)
-            assert ask.node.store.format < 5
-            ask.node.group.announce(formats.FEATURE, 5)
-            assert (await ask("POST", "/-/format?to=5"))[0] == 200
-            assert ask.node.store.format == 5
+            status, body, _ = await ask("POST", "/-/format?to=7")
+            assert (status, b"members [1] have not announced format 7" in body) == (503, True)
+            for request in NEED_FORMAT_7:
+                status, body, _ = await ask(*request)
+                assert (status, b"change_refused" in body, b"ctl upgrade" in body) == (409, True, True), request
+            assert (ask.node.store.format, ask.node.store.revision) == (6, 1)
+            ask.node.group.announce(formats.FEATURE, 7)
+            assert (await ask("POST", "/-/format?to=7"))[0] == 200
+            assert [(await ask(*request))[0] for request in NEED_FORMAT_7] == [201, *[404] * 5, 200, 200, 200]
 
     run(scenario())
 

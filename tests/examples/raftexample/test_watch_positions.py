@@ -7,7 +7,7 @@ import pytest
 from store_node import run, serving
 from waiting import until
 
-from examples.raftexample.api import watches
+from examples.raftexample.api import feeds, watches
 from examples.raftexample.client import Client
 from examples.raftexample.store import command, put
 from pyraft.blocks import history
@@ -17,7 +17,7 @@ from pyraft.host import Request
 @pytest.fixture(autouse=True)
 def short_history_and_no_timer(monkeypatch):
     monkeypatch.setattr(watches, "_QUIET_SECONDS", 3600.0)
-    for module in (history, watches):
+    for module in (history, feeds):
         monkeypatch.setattr(module, "MAX_EVENTS", 64)
         monkeypatch.setattr(module, "MAX_BYTES", 64_000)
 
@@ -51,14 +51,16 @@ def test_idle_watch_reports_progress_whenever_unwatched_writes_fill_an_eighth_of
 
 
 @pytest.mark.slow
-def test_watch_reports_progress_at_fixed_intervals_while_it_skips_past_changes_to_unwatched_keys(tmp_path, monkeypatch):
-    monkeypatch.setattr(watches, "MAX_CHANGES", 1)
-
+def test_watch_that_replays_only_unwatched_keys_names_its_store_and_ends_at_its_last_revision(tmp_path):
     async def scenario():
         async with serving(tmp_path) as ask:
+            await until(lambda: ask.node.store.format == 7)
             apply_at_once(ask, [(b"other", b"")] * 20)
             lines = (await ask("GET", "/-/watch?prefix=quiet&from=2&to=21"))[1].splitlines()
-            assert [json.loads(line)["revision"] for line in lines] == [1, 9, 17, 21]
+            assert list(map(json.loads, lines)) == [
+                {"revision": 1, "changes": [], "cluster_id": f"{ask.node.host.cluster_id}-{ask.node.store.mark:016x}"},
+                {"revision": 21, "changes": []},
+            ]
 
     run(scenario())
 

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 from virtual_time import run
 
-from examples.raftexample.api import watches
+from examples.raftexample.api import feeds, watches
 from examples.raftexample.store import NEWEST_FORMAT, Store, command, delete, put, raise_format
 from examples.raftexample.store.commands import advance_revision
 from pyraft.blocks import history
@@ -20,10 +20,10 @@ READER = ContextVar("reader")
 
 @pytest.fixture(autouse=True)
 def _short_history_and_no_sockets(monkeypatch):
-    for module in (history, watches):
+    for module in (history, feeds):
         monkeypatch.setattr(module, "MAX_EVENTS", 64)
         monkeypatch.setattr(module, "MAX_BYTES", 2400)
-    monkeypatch.setattr(watches, "MAX_CHANGES", 20)
+    monkeypatch.setattr(watches, "MAX_CHANGE_BYTES", 500)
     monkeypatch.setattr(watches, "web", SimpleNamespace(StreamResponse=lambda headers: READER.get()))
 
 
@@ -32,7 +32,7 @@ class Reader:
 
     def __init__(self, node, prefix, since=None, until=None, seconds=0):
         self.prefix, self.until, self.seconds, self.lines, self.times, self.error = prefix, until, seconds, [], [], None
-        request = SimpleNamespace(protocol=self, method="GET", transport=None)
+        request = SimpleNamespace(protocol=self, method="GET", transport=None, headers={})
         asked = SimpleNamespace(
             request=request, raw=lambda _: prefix, number={"from": since, "to": until}.get, flag=lambda *_: True
         )
@@ -63,7 +63,7 @@ class Node:
 
     def __init__(self):
         self.store, self.leader, self.keys, self.model = Store(), Store(), set(), {}
-        self.watches = watches.Watches(self, self.store, 256)
+        self.watches = watches.Watches(SimpleNamespace(get=self.read), self, self.store, 256)
         self.store.apply(self.commit(raise_format(NEWEST_FORMAT)))
 
     async def read(self, forward=True):
