@@ -7,6 +7,7 @@ from typing import TypeVar
 from pyraft.service.calls.open_transaction import open_attempt
 from pyraft.service.records.origins import ORIGINS
 from pyraft.service.records.value_trees import record_in
+from pyraft.service.tables.attempt import Attempt
 
 T = TypeVar("T")
 
@@ -33,6 +34,6 @@ def copy_of(original: object, copy: T) -> T:
     old, new = record_in(original), record_in(copy)
     if old is not None and new is not None and old is not new:
         ORIGINS.add_copy(old, new)
-        if (attempt := open_attempt()) is not None:  # Only the attempt knows the records without unknown fields.
+        if isinstance(attempt := open_attempt(), Attempt):  # Only it knows the records without unknown fields.
             attempt.records.note_copy(old, new)
     return copy
