@@ -1,5 +1,7 @@
 """Which edits count as other code for a command, and which programs a start refuses for the clock or chance."""
 
+import ast
+
 import pytest
 from edited_programs import before_and_after, edited, loader
 
@@ -20,6 +22,7 @@ from pyraft.service import State, command, query
 
 log = logging.getLogger(__name__)
 HOST, PERCENT, RATES, BANNED = "a", 19, {"tea": 7}, frozenset({"rum", "gin"})
+CONFIG = {"shop": {"limit": 5, "port": 80}}
 WORD, GREETING = re.compile("[a-z]+").match, string.Template("hello $name")
 
 class Size(Enum):
@@ -150,6 +153,19 @@ SAME = {
     "the text around a computed value": using(
         "log.info('a %s %s', sum(self.stock.values()), HOST)", "'a %s => 'b %s", '= "a", 19 => = "b", 19'
     ),
+    "a line with format": [BODY + "log.info('{} sells {}'.format(HOST, order))"],
+    "a line with a delay": [
+        BODY + "log.info('%s %s', round(time.time() - order.at), (dt.datetime.now() - count).total_seconds())"
+    ],
+    "a line with a duration": [
+        "cents = tax_of => start = time.monotonic(); cents = tax_of",
+        BODY + "took = (time.monotonic() - start) * 1000; log.info('took %d', took)",
+    ],
+    "a line of the class's logger": [
+        "# more => logger = logging.getLogger()",
+        BODY + "self.logger.info('at %s', time.time())",
+    ],
+    "an item that it does not use": using("CONFIG['shop']['limit'], CONFIG['shop'].get('limit', 1)", "80 => 81"),
     "the name of the state's class": ["class Shop(Base) => class Store(Base)", "# more => \nShop = Store"],
 }
 
@@ -175,6 +191,9 @@ OTHER = {
     "function, below a decorator": ["<    def sell =>     @checked\n    def sell", "tax_of(100) => tax_of(200)"],
     "raises=": ["raises=KeyError => raises=(KeyError, ValueError)"],
     "RATES": using("RATES.get(order.item)", '"tea": 7 => "tea": 8'),
+    "CONFIG['shop']['limit']": using("CONFIG['shop']['limit']", '"limit": 5 => "limit": 6'),
+    "CONFIG['shop']['port']": using("CONFIG['shop'].get('port')", "80 => 81"),
+    "CONFIG['shop']['fee'], which is new": using("CONFIG['shop'].get('fee', 1)", '80 => 80, "fee": 2'),
     "WORD": using("WORD(order.item)", "[a-z] => [a-y]"),
     "GREETING": using("GREETING.substitute(name=1)", "hello => hi"),
     "worth": using("worth(count)", "value + 1 => value + 2"),
@@ -229,6 +248,10 @@ def test_program_without_source_is_compared_by_its_bytecode(load):
         ("time.time_ns()", "time.time_ns"),
         ("time.localtime().tm_hour", "time.localtime"),
         ("dt.date.today()", "dt.date.today"),
+        ("now = time.time(); log.info('%s', now); self.total = now", "time.time"),
+        ("now = time.time(); log.info('%s', self.stock.setdefault('a', now))", "time.time"),
+        ("now = time.time(); self.total += (lambda: now)()", "time.time"),
+        ("start = time.time(); took = time.perf_counter() - start; self.total = took", "time.time"),
         ("[dt.datetime.now(dt.UTC) for _ in range(1)]", "dt.datetime.now"),
         ("random.shuffle(self.orders)", "random.shuffle"),
         ("random.SystemRandom().random()", "random.SystemRandom"),
@@ -280,11 +303,40 @@ def test_decorator_of_a_library_adds_no_bytecode_to_a_command(load):
     assert plain == decorated
 
 
+def test_library_that_is_bundled_with_the_program_is_not_its_code(load, tmp_path, monkeypatch):
+    monkeypatch.syspath_prepend(tmp_path)
+    for name in ("bundled_meter", "own_meter"):
+        (tmp_path / f"{name}.py").write_text("import time\ndef mark(): return time.time()")
+    (record := tmp_path / "meter-1.dist-info" / "RECORD").parent.mkdir()
+    record.write_text("bundled_meter.py,,\n")
+    bundled, own = (
+        Service(load(edited(PROGRAM, [f"import attrs, => import {name} as meter, attrs,", BODY + "meter.mark()"])).Shop)
+        for name in ("bundled_meter", "own_meter")
+    )
+    assert bundled.code_id
+    with pytest.raises(TypeError, match=r"meter\.mark > time\.time"):
+        _ = own.code_id
+
+
+def test_cell_of_a_notebook_has_the_code_of_the_same_text_in_a_file(load):
+    text = edited(PROGRAM, [BODY + "log.info('at %s', time.time())"])
+    from_file = Service((module := load(text)).Shop).code_id
+    for statement in ast.parse(text).body:
+        exec(compile(ast.Module([statement], []), module.__file__, "exec"), vars(module))
+    assert Service(module.Shop).code_id == from_file
+
+
 def test_names_without_effect_may_differ(load):
     edits = using("options.double, HOST", 'host: str = "a" => host: str = "b"', '= "a", 19 => = "b", 19')
     old, new = (load(text).Shop for text in before_and_after(PROGRAM, edits))
     assert Service(old, no_effect=["HOST"]).code_id != Service(new, no_effect=["HOST"]).code_id
     assert len({Service(one, no_effect=["HOST", "options.host"]).code_id for one in (old, new)}) == 1
+
+
+@pytest.mark.parametrize("name", ["CONFIG", "CONFIG['shop']", 'CONFIG["shop"]["port"]'])
+def test_item_without_effect_may_differ(load, name):
+    old, new = (load(text).Shop for text in before_and_after(PROGRAM, using("CONFIG['shop']['port']", "80 => 81")))
+    assert Service(old, no_effect=[name]).code_id == Service(new, no_effect=[name]).code_id
 
 
 @pytest.mark.parametrize(
