@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import pickle
 import threading
 from collections import Counter, OrderedDict, defaultdict, deque, namedtuple
 from copy import deepcopy
@@ -13,6 +14,11 @@ from waiting import until
 from pyraft.host import Host, HostOptions, LargeDict
 
 Pair = namedtuple("Pair", "name items")
+CAPTURED_BY_0_18 = bytes.fromhex(
+    "80049584000000000000008c117079726166742e686f73742e6c61726765948c094c61726765446963749493942981947d94288c065f70"
+    "61697273947d94288c0161944b018c0162944b02758c085f6368616e676573947d94288c0163944b03680768008c055f476f6e65949394"
+    "298194758c095f6361707475726573944b018c075f6c656e677468944b0275622e"
+)
 
 
 class Shallow:
@@ -150,3 +156,30 @@ def test_large_dict_can_be_iterated_while_its_values_are_replaced():
         for key, value in large.items():
             large[key] = [*value, 0]
     assert list(large.items()) == [("a", [1, 0, 0]), ("b", [3, 0, 0]), ("c", [4, 0, 0])]
+
+
+@pytest.mark.parametrize("wrap", [lambda one: [one], lambda one: (one,), lambda one: {0: one}])
+def test_captured_large_dict_copies_a_value_of_any_depth(wrap):
+    value = innermost = []
+    for _ in range(5000):
+        value = wrap(value)
+    pairs = LargeDict()
+    pairs["key"] = value
+    pairs.capture()
+    copy = pairs["key"]
+    for _ in range(5000):
+        copy = copy[0]
+    copy.append("later")
+    assert innermost == []
+
+
+def test_pickled_large_dict_has_the_form_of_every_release():
+    pairs = LargeDict()
+    pairs.update(a=1, b=2)
+    pairs.capture()
+    pairs["c"] = 3
+    del pairs["a"]
+    assert pairs.__getstate__() == {"_pairs": {"b": 2, "c": 3}, "_changes": {}, "_captures": 0, "_length": 2}
+    for loaded in (pickle.loads(pickle.dumps(pairs)), pickle.loads(CAPTURED_BY_0_18)):
+        loaded["d"] = 4
+        assert (len(loaded), list(loaded.items())) == (3, [("b", 2), ("c", 3), ("d", 4)])
