@@ -169,18 +169,59 @@ def test_state_that_outlives_the_process_is_not_compared():
     play(scenario, 1)
 
 
-def test_digest_that_raises_before_the_first_entry_fails_only_that_opening():
-    class Broken(Notebook):
+def test_digest_may_need_the_first_request():
+    class OfLastLine(Notebook):
         def digest(self):
-            raise KeyError("not connected")
+            return self.lines[-1]
 
     async def scenario(hosts):
-        host = await hosts.start(1)
-        with pytest.raises(KeyError):
-            await hosts.on(1, host.open_group("main", Broken()))
-        await hosts.open_group(1, "main")
+        await outcome(hosts, OfLastLine)
         await hosts.propose(1, b"paid")
-        await asyncio.sleep(10)
-        assert await hosts.read(1) == [b"paid"]
+        for how in ("close", "kill when idle"):
+            await end(hosts, how)
+            assert await outcome(hosts, OfLastLine) == [b"paid"]
+
+    play(scenario, 1)
+
+
+def test_outside_queue_that_was_drained_before_a_kill_is_not_refused():
+    jobs, seen = [], set()
+
+    class Queue(Notebook):
+        async def apply(self, requests):
+            for request in requests:
+                if request.index not in seen:
+                    seen.add(request.index)
+                    jobs.append(request.data) if request.data else jobs.clear()
+            return [b""] * len(requests)
+
+        def digest(self):
+            return b"%d" % len(jobs)
+
+    async def scenario(hosts):
+        await outcome(hosts, Queue)
+        await hosts.propose(1, b"job")
+        await asyncio.sleep(6)
+        await hosts.propose(1, b"")
+        hosts.kill(1)
+        assert not jobs
+        assert await outcome(hosts, Queue) == []
+
+    play(scenario, 1)
+
+
+def test_edited_async_code_stops_the_node():
+    def awaiting(kind):
+        class Awaiting(kind):
+            async def apply(self, requests):
+                return super().apply(requests)
+
+        return Awaiting
+
+    async def scenario(hosts):
+        await outcome(hosts, awaiting(Digested))
+        await hosts.propose(1, b"paid")
+        await end(hosts, "close")
+        assert CHANGED in await outcome(hosts, awaiting(Doubling))
 
     play(scenario, 1)
