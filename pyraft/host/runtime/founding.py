@@ -46,7 +46,21 @@ class NewGroups:
         self._retry_seconds = retry_seconds
         self._removed: set[int] = set()
         """The nodes that a group here has removed. That group shows that this directory was not emptied."""
+        self._not_founded: set[int] = set()
+        """The groups that this node was told to bootstrap, and has not."""
         self._is_asking = False
+
+    def founders(
+        self, group: int, name: str, wanted: Collection[int], record: GroupRecord | None
+    ) -> Collection[int] | None:
+        """Like `founders_here`, but return None for a new group that a connected node already serves."""
+        exists = record is None and self.server_of(group)
+        founders = founders_here(name, () if exists else wanted, record, self._nodes)
+        if founders is None and self._nodes.me.id in wanted:
+            self._not_founded.add(group)
+        else:
+            self._not_founded.discard(group)
+        return founders
 
     def server_of(self, group: int) -> int:
         """Return a connected node which announces that it keeps up with a leader of `group`; 0 if there is none."""
@@ -64,7 +78,14 @@ class NewGroups:
         if group.id in group.members.voters and (server := self.server_of(group.group)):
             return (
                 f"node {server} already serves a group of this name, so this node waits for that group's leader. Only "
-                "its initial members may bootstrap it; the others must pass founders=[] from their first call"
+                "its initial members may bootstrap it; the others must pass founders=[] from their first call. If this "
+                "node is not one of them, it cannot join any more: destroy the group here, and add another node"
+            )
+        if group.group in self._not_founded and not group.members.ids:
+            return (
+                "this node is not a member of the group yet, and has not bootstrapped it, because a group of this name "
+                "was there first. Unless this node is an initial member of that group, a member has to add it. A "
+                "separate group needs another name"
             )
         return ""
 

@@ -231,7 +231,7 @@ def test_node_waits_to_be_added_to_a_group_that_a_connected_node_serves(restarts
         if restarts:
             hosts.kill(1, loses_power=True)
             await hosts.start(1, "orders", "main")
-        with pytest.raises(NotServedError, match="not a member of the group yet"):
+        with pytest.raises(NotServedError, match=r"not a member of the group yet.* needs another name"):
             await hosts.propose(1, name="orders")
         await hosts.on(2, hosts.group(2, "orders").change(learners={1: address(1)}))
         assert await hosts.read(1, "orders") == [b"first"]
@@ -244,8 +244,11 @@ def test_group_that_was_bootstrapped_just_before_a_member_of_its_namesake_connec
         await with_orders_on_node_2(hosts)
         hosts.kill(1)
         await hosts.start(1, "orders", "main")
-        with pytest.raises(NotServedError, match="node 2 already serves a group of this name"):
+        with pytest.raises(NotServedError, match=r"node 2 already serves a group of this name.* destroy the group"):
             await hosts.propose(1, name="orders")
+        await hosts.on(1, hosts.hosts[1].destroy_group("orders"))
+        await join(hosts, 3, "orders", member=2)
+        assert await hosts.read(3, "orders") == [b"first"]
 
     play(scenario, 1)
 
