@@ -153,6 +153,21 @@ def test_untrusted_schema_can_still_use_dates(orders):
     assert orders.column("SELECT b FROM t") == ["2020-01-01"]
 
 
+def test_date_of_text_that_is_not_utf_8_names_its_way_out(orders, tmp_path):
+    sql = "SELECT date(CAST(x'ff' AS TEXT))"
+    orders.run("SELECT 1")
+    with pytest.raises(sqlite3.OperationalError) as raised:
+        orders.column(sql)
+    assert "trusted_schema=OFF" in raised.value.__notes__[0]
+
+    class Untrusting(Orders):
+        def set_up_connection(self, connection):
+            connection.execute("PRAGMA trusted_schema=OFF")
+
+    with closing(Untrusting(tmp_path / "other")) as other:
+        assert other.run(sql) == ""
+
+
 @pytest.mark.parametrize("before", BEFORE.values(), ids=BEFORE)
 @pytest.mark.parametrize(
     "write",
