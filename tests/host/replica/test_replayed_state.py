@@ -11,6 +11,8 @@ from virtual_hosts import address, play
 
 from pyraft.host import GroupOptions, Host, HostError, HostOptions, Request
 from pyraft.host.recovery import recover
+from pyraft.host.snapshots.files import DiskFiles
+from pyraft.host.snapshots.marks import Marks, Reached
 
 CHANGED = "now give another state or other replies"
 
@@ -225,3 +227,15 @@ def test_edited_async_code_stops_the_node():
         assert CHANGED in await outcome(hosts, awaiting(Doubling))
 
     play(scenario, 1)
+
+
+def test_later_records_cost_no_sync(tmp_path, monkeypatch):
+    marks, syncs = Marks(DiskFiles(tmp_path)), []
+    monkeypatch.setattr("pyraft.host.log.directory.sync_directory", syncs.append)
+    marks.leave(7, Reached(5, 2, 0, "aa", ""))
+    assert syncs
+    syncs.clear()
+    for record in [Reached(9, 2, 0, "bb", "")] * 2 + [Reached(8, 3, 0, "cc", ""), None]:
+        marks.leave(7, record)
+        assert marks.reached(7) == record
+    assert syncs == []
