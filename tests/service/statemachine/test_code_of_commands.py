@@ -33,6 +33,7 @@ class Size(Enum):
 class Options(BaseModel):
     fee: int = 3
     host: str = "a"
+    def stamp(self): return time.time()
     @property
     def double(self): return 2 * self.fee
 options = Options()
@@ -138,6 +139,7 @@ SAME = {
     "a constant that it does not use": ['"tea": 7 => "tea": 8'],
     "a method that it does not use": ["self.value * 10 => self.value * 20"],
     "a setting that it does not use": using("options.fee", 'host: str = "a" => host: str = "b"'),
+    "a setting that its property does not use": using("options.double", 'host: str = "a" => host: str = "b"'),
     "a new setting": using("options.double", 'host: str = "a" => host: str = "a"; port: int = 1'),
     "a validator of settings": using(
         "options.double",
@@ -198,6 +200,11 @@ OTHER = {
     "GREETING": using("GREETING.substitute(name=1)", "hello => hi"),
     "worth": using("worth(count)", "value + 1 => value + 2"),
     "options.fee": using("options.double", "Options() => Options(fee=4)"),
+    "options.host, through a library's method": using("options.model_dump()", 'str = "a" => str = "b"'),
+    "options.host, through a helper": using("options.double", "<2 * self.fee => vars(self)", 'str = "a" => str = "b"'),
+    "options.host, through two methods": using(
+        "options.double", "<2 * self.fee => self.name()\n    def name(self): return self.host", 'str = "a" => str = "b"'
+    ),
     "Options.double": using("options.double", "2 * self.fee => 3 * self.fee"),
     "Size.weight": using("order.size.weight()", "self.value * 10 => self.value * 20"),
     "the members of Size": using("list(Size)", "LARGE = 2 => LARGE = 2; HUGE = 3"),
@@ -259,6 +266,7 @@ def test_program_without_source_is_compared_by_its_bytecode(load):
         ("os.environ.get('TAX')", "os.environ"),
         ("os.getenv('TAX')", "os.getenv"),
         ("order.age", "Order.age > time.time"),
+        ("options.stamp()", "Options.stamp > time.time"),
         ("self.get()", "Shop.get > time.time"),
         ("Line(1)", "Line.at"),
         ("Line(*[1])", "Line.at"),
@@ -327,10 +335,14 @@ def test_cell_of_a_notebook_has_the_code_of_the_same_text_in_a_file(load):
 
 
 def test_names_without_effect_may_differ(load):
-    edits = using("options.double, HOST", 'host: str = "a" => host: str = "b"', '= "a", 19 => = "b", 19')
+    edits = using("vars(options), HOST", 'host: str = "a" => host: str = "b"', '= "a", 19 => = "b", 19')
     old, new = (load(text).Shop for text in before_and_after(PROGRAM, edits))
     assert Service(old, no_effect=["HOST"]).code_id != Service(new, no_effect=["HOST"]).code_id
     assert len({Service(one, no_effect=["HOST", "options.host"]).code_id for one in (old, new)}) == 1
+
+
+def test_methods_of_an_object_without_effect_may_read_the_clock(load):
+    assert Service(load(edited(PROGRAM, [BODY + "options.stamp()"])).Shop, no_effect=["options"]).code_id
 
 
 @pytest.mark.parametrize("name", ["CONFIG", "CONFIG['shop']", 'CONFIG["shop"]["port"]'])
@@ -356,4 +368,4 @@ def test_hashes_are_a_stored_format_and_equal_on_every_python(load):
         "        match order:\n            case Order(item=name) if any(one for one in name): "
         "return (lambda x: x)(dt.UTC)"
     )
-    assert Service(load(edited(PROGRAM, [BODY + statement])).Shop).code_id == "37f1b1fca26e1911"
+    assert Service(load(edited(PROGRAM, [BODY + statement])).Shop).code_id == "9b3d0595f512fd38"
