@@ -20,7 +20,7 @@ from contextvars import Context, ContextVar, Token
 from copy import copy
 from typing import TYPE_CHECKING, Final, Self
 
-from pyraft.blocks import Held, LockLostError
+from pyraft.blocks import Held, LockLostError, now
 from pyraft.host import RequestRefusedError, TermChangedError
 from pyraft.service.statemachine.envelope import FENCE_LEVEL, LOST, Tokens, is_too_new, wrap
 
@@ -66,18 +66,23 @@ class Fence:
 
     def open(self) -> None:
         """Fence the writes of this context, and of its later copies."""
-        drop_ended()
-        # A task that takes a lock itself does not depend on the earlier block of that lock which has started it.
-        self._entered = FENCES.set((*(one for one in FENCES.get() if not one._has_lock_of(self)), self))
+        if outer := FENCES.get():
+            drop_ended()
+            # A task that takes a lock itself does not depend on the earlier block of that lock which has started it.
+            outer = tuple(one for one in FENCES.get() if not one._has_lock_of(self))
+        self._entered = FENCES.set((*outer, self))
 
     def close(self, *, is_finished: bool) -> None:
         """End the block, before its lock is released."""
         self.is_finished, self.is_over = is_finished, True
+        if is_finished:
+            self._entered = None
+            if FENCES.get() == (self,):
+                FENCES.set(())
+                return
         drop_ended()
         if self in (fences := FENCES.get()):
             FENCES.set(tuple(one for one in fences if one is not self))
-        if is_finished:
-            self._entered = None
 
     def _has_lock_of(self, other: Fence) -> bool:
         if self.held is None or other.held is None:
@@ -171,74 +176,80 @@ def is_fenced(caller: object, method: Method) -> bool:
 
 def propose_on_node(node: LocalNode, method: Method, request: bytes, term: int = 0) -> Awaitable[bytes]:
     """Propose a command under its fences, and in `term` if that is not 0. Raises LockLostError, and as `propose`."""
-    if not is_fenced(node, method):
-        return node.group.propose(request, term=term)
-
-    def propose(tokens: Tokens, leading: int) -> Awaitable[bytes]:
-        data = wrap(tokens, request) if tokens and node.level >= FENCE_LEVEL else request
-        return node.group.propose(data, term=term or leading)
-
-    return _write(node, propose, has_own_term=term != 0)
+    if is_fenced(node, method):
+        return _write_on_node(node, request, term)
+    return node.group.propose(request, term=term)
 
 
-def propose_on_client(client: object, send: Callable[[bytes], Awaitable[bytes]], request: bytes) -> Awaitable[bytes]:
-    """Send a write under its fences. Raises LockLostError, and as `send`.
-
-    A client does not know the protocol version, so it always tries the envelope: an upgrade then counts at once.
-    """
-
-    async def propose(tokens: Tokens, _: int) -> bytes:
-        if tokens:
-            try:
-                return await send(wrap(tokens, request))
-            except RequestRefusedError as error:
-                if not is_too_new(error):
-                    raise
-            _conditions(client)  # The refusal may have taken so long that a lock is lost.
-        return await send(request)
-
-    return _write(client, propose, has_own_term=False)
-
-
-async def _write(caller: object, propose: Callable[[Tokens, int], Awaitable[bytes]], *, has_own_term: bool) -> bytes:
+async def _write_on_node(node: LocalNode, request: bytes, term: int) -> bytes:
     try:
         while True:
-            tokens, term = _conditions(caller)
+            is_checked = node.level >= FENCE_LEVEL
+            tokens, leading = _conditions(node, is_checked=is_checked)
+            data = wrap(tokens, request) if tokens and is_checked else request
             try:
-                reply = await propose(tokens, term)
+                reply = await node.group.propose(data, term=term or leading)
             except TermChangedError:
-                if has_own_term:
+                if term:
                     raise
-                raise FormerLeaderError(term) from None
+                raise FormerLeaderError(leading) from None
             if not reply.startswith(LOST):
                 return reply
-            _note_loss(caller, reply.removeprefix(LOST).decode())
+            _note_loss(node, reply)
     except LockLostError:
         await asyncio.sleep(_REFUSAL_SECONDS)
         raise
 
 
-def _conditions(caller: object) -> tuple[Tokens, int]:
-    """Return the tokens that a write must carry, and its term or 0. Raises LockLostError if a lock is known as lost."""
-    drop_ended()
+async def propose_on_client(client: object, send: Callable[[bytes], Awaitable[bytes]], request: bytes) -> bytes:
+    """Send a write under its fences. Raises LockLostError, and as `send`.
+
+    A client does not know the protocol version, so it always tries the envelope: an upgrade then counts at once.
+    """
+    try:
+        while tokens := _conditions(client)[0]:
+            try:
+                reply = await send(wrap(tokens, request))
+            except RequestRefusedError as error:
+                if not is_too_new(error):
+                    raise
+                _conditions(client)  # The refusal may have taken so long that a lock is lost.
+                break
+            if not reply.startswith(LOST):
+                return reply
+            _note_loss(client, reply)
+    except LockLostError:
+        await asyncio.sleep(_REFUSAL_SECONDS)
+        raise
+    return await send(request)
+
+
+def _conditions(caller: object, *, is_checked: bool = False) -> tuple[Tokens, int]:
+    """Return the tokens that a write must carry, and its term or 0. Raises LockLostError if a lock is known as lost.
+
+    `is_checked` tells that the cluster will check the tokens, which spares the costly test for a suspended machine.
+    """
     tokens, term, process = [], 0, os.getpid()
     for fence in FENCES.get():
         if fence.caller is not caller or fence.process != process:
             continue
         if (held := fence.held) is None:
             term = fence.term
-        elif held.is_held and not fence.is_over:
+        elif not fence.is_over and (held.until > now() if is_checked else held.is_held):
             tokens.append((held.name, held.token))
-        elif not fence.is_finished:  # Another thread may have finished the block just now.
-            raise _lost(held)
+        elif not fence.is_finished:
+            drop_ended()  # The code that has entered the block is free, even if another task has left it.
+            if fence in FENCES.get():
+                raise _lost(held)
     return tokens, term
 
 
-def _note_loss(caller: object, name: str) -> None:
-    """Mark the lock `name` as lost, so that the refused write raises when it is tried again.
+def _note_loss(caller: object, reply: bytes) -> None:
+    """Mark the lock that `reply` names as lost, so that the refused write raises when it is tried again.
 
     If the block has finished, its release has merely overtaken the write, which is then sent without that token.
     """
+    name = reply.removeprefix(LOST).decode()
     for fence in FENCES.get():
         if fence.caller is caller and fence.held is not None and fence.held.name == name:
             fence.held.until = 0.0
@@ -248,6 +259,7 @@ def _lost(held: Held) -> LockLostError:
     return LockLostError(
         f"this write has no effect: it comes from a block of the lock {held.name!r} with token {held.token}, which "
         "has lost the lock or was cancelled. Write after the block, or start a task that must outlive it inside "
-        "`with unfenced():`",
+        "`with unfenced():`. If an earlier request of this connection had that block, asyncio has passed on its "
+        "context: start uvicorn with --reset-contextvars",
         may_still_happen=False,
     )

@@ -33,7 +33,7 @@ def open_attempt() -> Attempt | None:
 
 def check_not_nested() -> None:
     """Raise RuntimeError inside a transaction's function."""
-    if open_attempt() is not None:
+    if RUNNING.get() and open_attempt() is not None:
         raise RuntimeError("transactions cannot be nested; pass `tx` to the inner function instead")
 
 
