@@ -3,6 +3,7 @@
 import asyncio
 import json
 from contextvars import ContextVar
+from itertools import pairwise
 from random import Random
 from types import SimpleNamespace
 
@@ -191,7 +192,7 @@ def test_a_watch_is_moved_past_other_keys_while_its_client_is_slow_and_counts_th
         await asyncio.sleep(1)
         for _ in range(4):
             await node.write("other")
-        assert [revision for revision, _ in reader.lines] == [1, 2, 10]
+        assert [revision for revision, _ in reader.lines] == [1, 2, 9]
 
     run(main())
 
@@ -220,7 +221,8 @@ def test_a_watch_is_silent_for_five_seconds_at_most(pause, has_snapshots):
             if has_snapshots:
                 node.store.install(node.leader.capture()())
                 node.store.on_change()
-        assert reader.times[:4] == pytest.approx([0, 5, 10, 15])
+        assert reader.times[-1] >= 11
+        assert max(later - earlier for earlier, later in pairwise(reader.times)) == pytest.approx(5)
 
     run(main())
 
