@@ -29,6 +29,8 @@ if TYPE_CHECKING:
     from pyraft.service.statemachine.method import Method
 
 FENCES: Final[ContextVar[tuple[Fence, ...]]] = ContextVar("pyraft.service.fences", default=())
+get_fences: Final = FENCES.get
+"""For the usual paths of other modules, where `FENCES.get()` would build a method object at each call."""
 
 _LOCK_COMMANDS: Final = frozenset(
     f"parts.{name}" for name in ("enqueue", "enqueue_as", "renew", "release", "claim", "claim_at", "end_turn")

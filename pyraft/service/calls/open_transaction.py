@@ -23,6 +23,8 @@ class Attempt(Protocol):
 
 
 RUNNING: Final[ContextVar[Attempt | None]] = ContextVar("pyraft.service.transaction", default=None)
+get_running: Final = RUNNING.get
+"""For the usual paths of other modules, where `RUNNING.get()` would build a method object at each call."""
 
 
 def open_attempt() -> Attempt | None:
