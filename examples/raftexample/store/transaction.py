@@ -109,12 +109,13 @@ class _Draft:
 
     def _delete_prefix(self, prefix: bytes, limit: int) -> None:
         keys = (key for key in self._contents.keys_below(prefix) if key not in self._writes)
-        before = self._deleted_keys
-        for key in islice(keys, min(limit or MAX_DELETED_KEYS + 1, MAX_DELETED_KEYS + 1)):
-            self._delete(key)
+        found = dict.fromkeys(islice(keys, min(limit or MAX_DELETED_KEYS + 1, MAX_DELETED_KEYS + 1)))
+        self._writes |= found
+        self._deleted_keys += len(found)
+        self._deleted_bytes += sum(map(len, found))
         if self._deleted_keys > MAX_DELETED_KEYS:
             raise _RefusedError(Outcome.TOO_LARGE, Limit.DELETED)
-        self.results.append(Result(deleted=self._deleted_keys - before, has_more=next(keys, None) is not None))
+        self.results.append(Result(deleted=len(found), has_more=next(keys, None) is not None))
 
     def _get(self, key: bytes) -> None:
         contents = self._contents
@@ -137,6 +138,8 @@ class _Draft:
             raise _RefusedError(Outcome.TOO_LARGE, Limit.DELETED)
         if self._leased:
             self._check_leases()
+        if len(self._writes) == self._deleted_keys:
+            return
         for key, value in self._writes.items():
             if value is not None:
                 growth += contents.growth(key, value)
@@ -163,10 +166,10 @@ class _Draft:
         for key, value in self._writes.items():
             if leases.of_key:
                 leases.detach(key)
-            if value is None:
-                contents.delete(key)
-            else:
+            if value is not None:
                 contents.put(key, value, revision)
+        if self._deleted_keys:
+            contents.delete_all([key for key, value in self._writes.items() if value is None])
         for key, id in self._leased.items():
             leases.attach(key, id)
         return [(revision, key, value) for key, value in self._writes.items()]
