@@ -107,14 +107,15 @@ def test_replay_is_compared_at_a_membership_change():
     play(scenario, 1)
 
 
-def test_right_code_repairs_a_node_from_which_most_voters_differ():
+@pytest.mark.parametrize("how", ["close", "kill when idle"])
+def test_right_code_repairs_a_node_from_which_most_voters_differ(how):
     async def scenario(hosts):
         for id, kind in {1: Digested, 2: Digested, 3: Doubling}.items():
             hosts.make_notebook = kind
             await hosts.start(id, "main")
         await hosts.propose(1, b"paid")
         await hosts.until(lambda: len(hosts.group(3).status().differing) == 2)
-        await end(hosts, "kill when idle", 3)
+        await end(hosts, how, 3)
         hosts.make_notebook = Digested
         await hosts.start(3, "main")
         assert await hosts.serves(3)
