@@ -28,12 +28,13 @@ def _meanings(kind: Any) -> Iterator[tuple[str, object]]:
     if isinstance(kind, info.EnumType):
         yield from ((f"the value of {kind.cls.__name__}.{one.name}", one.value) for one in kind.cls)
     elif isinstance(kind, info.NamedTupleType | info.StructType):
-        omits_defaults = isinstance(kind, info.StructType) and kind.cls.__struct_config__.omit_defaults
+        cls = getattr(kind.cls, "__origin__", kind.cls)  # of a generic class
+        omits_defaults = isinstance(kind, info.StructType) and cls.__struct_config__.omit_defaults
         for position, field in enumerate(kind.fields):
             if getattr(kind, "array_like", True):
-                yield f"the position of {kind.cls.__name__}.{field.name}", position
+                yield f"the position of {cls.__name__}.{field.name}", position
             if omits_defaults and (forms := _encoded_default(field)):
-                yield f"the default of {kind.cls.__name__}.{field.name}", forms[0]
+                yield f"the default of {cls.__name__}.{field.name}", forms[0]
 
 
 def defaults_of(state: Any, others: Iterable[Any]) -> list[bytes]:
