@@ -64,9 +64,13 @@ class DistantNode:
         self._writer = self._sim.begin(self._keep_writing())
 
     async def try_to_promote(self) -> bool:
-        """Ask the leader to add the node, unless it is a member already. Return True if it is a voter."""
+        """Ask the leader to add the node, unless that is done or under way. Return True if it is a voter.
+
+        A repeated request replaces the goal, and with it the step that the leader has proposed for the earlier one.
+        """
         members, leader = self._cluster.groups[GROUP].members, self._cluster.leader_of(GROUP)
-        if self.id not in members.ids and leader is not None:
+        is_asked = self.id in members.ids or (members.goal is not None and self.id in members.goal.voters)
+        if not is_asked and leader is not None:
             add = {self.id: self._address}
             with suppress(HostError, ProcessDiedError, KeyError):
                 await leader.ask(lambda host: host.groups[GROUP].change(add=add, wait=False, seconds=_CHANGE_SECONDS))
