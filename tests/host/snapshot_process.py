@@ -95,6 +95,8 @@ async def serve(given: dict[str, Any]) -> None:
         limits=limits,
     )
     host = await Host.open(options)
+    if given.get("only_meets"):
+        await asyncio.Event().wait()
     group = await host.open_group(
         "pieces",
         pieces,
@@ -184,7 +186,7 @@ class Process:
 
 
 class Nodes:
-    """Three founders; node 3 is started when a test says so."""
+    """Three founders; node 3 opens its group when a test says so."""
 
     def __init__(self, directory: Path, addresses: dict[int, str], **given: Any) -> None:
         defaults = {"rate": 0, "entries": 200, "writers": 0, "pieces": 0}
@@ -194,8 +196,9 @@ class Nodes:
         self.sent = 0
         """Bytes of snapshots that were sent by processes that are gone."""
 
-    def start(self, id: int) -> Process:
-        given = json.dumps({**self.given, "id": id})
+    def start(self, id: int, only_meets: bool = False) -> Process:
+        """With `only_meets`, the node lets the others hold their first election, and opens no group."""
+        given = json.dumps({**self.given, "id": id, "only_meets": only_meets})
         self.running[id] = Process("snapshot_process.py", self.directory / f"log-{id}", given)
         return self.running[id]
 

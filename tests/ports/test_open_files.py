@@ -264,7 +264,7 @@ def test_max_clients_defaults_to_half_the_current_open_files_limit():
 @pytest.mark.long
 @pytest.mark.skipif(not hasattr(resource, "prlimit"), reason="this system does not show another process's limits")
 @pytest.mark.parametrize(
-    ("module", "raised"), [("pyraft", 1024), ("examples.raftexample", 1024), ("examples.shardkv", 2048)]
+    ("module", "raised"), [("pyraft", 1024), ("examples.raftexample", 2048), ("examples.shardkv", 2048)]
 )
 def test_serve_raises_the_soft_limit_within_the_hard_limit(tmp_path, module, raised):
     peer, clients, admin = free_addresses(3)

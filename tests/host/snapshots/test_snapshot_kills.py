@@ -16,9 +16,10 @@ def test_snapshot_transfer_completes_after_the_follower_and_the_sender_are_kille
     addresses = dict(enumerate(free_addresses(3), 1))
     nodes = Nodes(tmp_path, addresses, pieces=PIECES, entries=20, rate=8 << 20, writers=1)
     try:
-        for id in (1, 2):
-            nodes.start(id)
+        for id in (1, 2, 3):
+            nodes.start(id, only_meets=id == 3)
         nodes.until(lambda: all(has_all(nodes, id) and nodes.running[id].last["first"] > 10 for id in (1, 2)))
+        nodes.kill(3)
         follower = nodes.start(3)
         nodes.until(lambda: follower.last.get("snapshot_received_bytes", 0) > 4 << 20 or has_all(nodes, 3))
         nodes.kill(3)

@@ -44,6 +44,8 @@ class EncodesAView(WithDigest):
 
 
 class MakesNoCopy(Account):
+    encodes_while_applying = True
+
     def capture(self):
         return lambda: b"%d" % self.balance
 

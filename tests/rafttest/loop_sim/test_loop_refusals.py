@@ -84,8 +84,8 @@ class InventsAChange(Tutorial):
 
 
 REFUSALS = {
-    "open port": (listening_everywhere(), ["ValueError", "insecure=True"]),
-    "tls=None": (listening_everywhere(tls=None), ["ValueError", "insecure=True"]),
+    "open port": (listening_everywhere(), ["OpenPortError", "insecure=True"]),
+    "tls=None": (listening_everywhere(tls=None), ["OpenPortError", "insecure=True"]),
     "text as tls": (listening_everywhere(tls="a secret"), ["TypeError", "tls is a str"]),
     "text as insecure": (listening_everywhere(tls=SECRET, insecure="no"), ["TypeError", "insecure"]),
     "never creates": (creating(False), ["StorageMissingError", "create=place.is_first_start"]),
