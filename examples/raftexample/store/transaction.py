@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from itertools import islice
+from itertools import filterfalse, islice
 from typing import Final
 
 from pyraft.blocks.history import MAX_BYTES, MAX_EVENTS, Event
@@ -108,7 +108,7 @@ class _Draft:
             self._deleted_bytes += len(key)
 
     def _delete_prefix(self, prefix: bytes, limit: int) -> None:
-        keys = (key for key in self._contents.keys_below(prefix) if key not in self._writes)
+        keys = filterfalse(self._writes.__contains__, self._contents.keys_below(prefix))
         found = dict.fromkeys(islice(keys, min(limit or MAX_DELETED_KEYS + 1, MAX_DELETED_KEYS + 1)))
         self._writes |= found
         self._deleted_keys += len(found)
