@@ -3,6 +3,7 @@
 import asyncio
 import json
 import shutil
+from types import SimpleNamespace
 
 import pytest
 from deployment import Notes, simulate
@@ -192,15 +193,15 @@ def test_mark_is_synced_to_the_disk(groups, tmp_path):
         await stop_all(cluster)
         recover(place(cluster, 1), groups)
         await cluster.start(2)
-        log, synced = cluster.nodes[2].host._log, []
-        submit = log.submit
+        recoveries, synced = cluster.nodes[2].host._recoveries, []
+        submit = recoveries._log.submit
 
         def watch(records, done):
             if any(map(needs_sync, records)):
                 synced.extend(one.text for one in records if isinstance(one, NodesRecord))
             submit(records, done)
 
-        log.submit = watch
+        recoveries._log = SimpleNamespace(submit=watch)
         await cluster.start(1)
         await asyncio.sleep(10)
         assert ['"marks": [[1, ' in text for text in synced] == [True]

@@ -181,7 +181,7 @@ def test_a_lock_request_pending_during_a_failover_gets_a_token_above_the_failove
                 leader.kill()
             return await propose(group, request, **arguments)
 
-        methods = follower.node.machine._methods
+        methods = follower.node.machine.schema.by_head
         for_tokens = tuple(head for head, method in methods.items() if method.gives_token)
         monkeypatch.setattr(Group, "propose", lose_leader_and_propose)
         assert await token(follower) > (TODAY + 10) * 10**6
