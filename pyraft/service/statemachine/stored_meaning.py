@@ -28,7 +28,7 @@ def _meanings(kind: Any) -> Iterator[tuple[str, object]]:
     if isinstance(kind, info.EnumType):
         yield from ((f"the value of {kind.cls.__name__}.{one.name}", one.value) for one in kind.cls)
     elif isinstance(kind, info.NamedTupleType | info.StructType):
-        cls = getattr(kind.cls, "__origin__", kind.cls)  # of a generic class
+        cls: Any = getattr(kind.cls, "__origin__", kind.cls)  # of a generic class
         omits_defaults = isinstance(kind, info.StructType) and cls.__struct_config__.omit_defaults
         for position, field in enumerate(kind.fields):
             if getattr(kind, "array_like", True):
