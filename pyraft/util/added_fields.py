@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import fields
 
+__all__ = ["default_added_fields"]
+
 
 def default_added_fields(kind: type) -> None:
     """Let a frozen dataclass with slots load a pickle that lacks its last fields, which get their defaults."""
