@@ -208,7 +208,7 @@ def ranges_are_not_checked(patch):
 
 def reads_are_checked_only_at_the_commit(patch):
     ask = Attempt._ask
-    patch.setattr(Attempt, "_ask", lambda self, caller, reads, *rest: ask(self, caller, (0, {}, []), *rest))
+    patch.setattr(Attempt, "_ask", lambda self, reads, *rest: ask(self, (0, {}, []), *rest))
 
 
 def changes_after_many_reads_count_for_nothing(patch):
@@ -369,8 +369,8 @@ def writers_queue_for_the_lock_of_a_report(patch):
 
 
 def page_is_cut_before_own_deletions(patch):
-    async def one_page(self, caller, prefix, after, limit):
-        pairs, following = await self._fetch_page(caller, prefix, after, limit or 100)
+    async def one_page(self, prefix, after, limit):
+        pairs, following = await self._fetch_page(prefix, after, limit or 100)
         return pairs, pairs[-1][0] if pairs else after, following is not None
 
     patch.setattr(Attempt, "_fetch_pages", one_page)
