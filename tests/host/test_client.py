@@ -127,6 +127,7 @@ def test_concurrent_proposals_are_applied_exactly_once_while_nodes_are_killed(tm
     async def scenario(servers: Servers) -> None:
         addresses = list(servers.clients.values())
         async with Client(addresses, seconds=60) as one, Client(addresses[::-1], seconds=60) as two:
+            await one.read()  # The first election needs every initial member.
             load = [asyncio.create_task(add(client, 30)) for client in (one, two) for _ in range(100)]
             for id in servers.clients:
                 await asyncio.sleep(0.5)
