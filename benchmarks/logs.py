@@ -28,9 +28,9 @@ from typing import Final
 from rich.console import Console
 from rich.table import Table
 
-from pyraft.host.log.interface import GroupRecord, Write
+from pyraft.disk.interface import GroupRecord, Write
+from pyraft.disk.transaction import CheckedStore
 from pyraft.host.log.kinds import find_kind
-from pyraft.host.log.transaction import CheckedStore
 from raftpb import ConfState, Entry, EntryType, HardState, Snapshot, SnapshotMetadata
 
 KINDS: Final = ("sqlite", "segments", "rocksdb")

@@ -8,11 +8,11 @@ import time
 from typing import Final
 
 from pyraft.host.connected_client import ConnectedClient, PortUsage
-from pyraft.host.net.connection import Connection
 from pyraft.host.net.frames import encode_refusal
-from pyraft.host.net.nodes import Refusal
-from pyraft.host.net.quiet_log import QuietLog
 from pyraft.host.options import ClientLimits
+from pyraft.net.connection import Connection
+from pyraft.net.quiet_log import QuietLog
+from pyraft.net.refusal import Refusal
 
 logger = logging.getLogger("pyraft.host.connected_client")  # keep this logger name: programs configure it
 

@@ -4,29 +4,10 @@ from __future__ import annotations
 
 from typing import Literal, get_args
 
+from pyraft.util.errors import ChangeRefusedError, HostError, NotServedError
 from raftpb.errors import reduce_error
 
 RefusalCode = Literal["argument", "version", "no_space", "too_long"]
-
-
-class HostError(Exception):
-    """The base class of request, membership, version and group errors."""
-
-    __reduce__ = reduce_error
-
-
-class NotServedError(HostError):
-    """A request was refused or timed out. The attribute `reason` explains why.
-
-    If `may_still_happen` is false, this call will never take effect, and you can repeat it. If it is true, the request
-    may have been applied or may be applied later, so a retry is safe only with the same `ClientNumber`. A second call
-    of `Client.propose` or of a service's command can apply it twice.
-    """
-
-    def __init__(self, reason: str, *, may_still_happen: bool) -> None:
-        super().__init__(reason)
-        self.reason = reason
-        self.may_still_happen = may_still_happen
 
 
 class NotLeaderError(NotServedError):
@@ -84,10 +65,6 @@ class SessionExpiredError(HostError):
 
     The request may have been applied. Register a new session, and read the state to find out.
     """
-
-
-class ChangeRefusedError(HostError):
-    """A change of the membership, the leader or the version is not possible now. The message says why."""
 
 
 class MembersChangedError(ChangeRefusedError):

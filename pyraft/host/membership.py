@@ -25,8 +25,9 @@ from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from typing import Final
 
-from pyraft.host.errors import ChangeRefusedError, MembersChangedError
-from pyraft.host.identity import MAX_ID
+from pyraft.disk.identity import MAX_ID
+from pyraft.host.errors import MembersChangedError
+from pyraft.util.errors import ChangeRefusedError
 from raftpb import ConfState
 
 _ENDED_GOALS: Final = 8

@@ -1,4 +1,4 @@
-"""The handshake of `Transport`. It uses the frames of `pyraft.host.net.frames`, with its own bodies.
+"""The handshake of `Transport`. It uses the frames of `pyraft.net.framing`, with its own bodies.
 
     HELLO, WELCOME    magic | sender u64 | receiver u64 | longest message u64 | largest snapshot u64 | group, UTF-8
     REFUSED           the reason, UTF-8
@@ -15,11 +15,11 @@ from __future__ import annotations
 from struct import Struct
 from typing import Final, NamedTuple
 
-from pyraft.host.identity import MAX_ID
-from pyraft.host.net.connection import Connection
-from pyraft.host.net.frames import TEXT_BYTES, FrameError, Kind, encode_frame
-from pyraft.host.net.nodes import PeerRefusedError
-from pyraft.host.net.tls import TlsFiles
+from pyraft.disk.identity import MAX_ID
+from pyraft.net.connection import Connection
+from pyraft.net.framing import TEXT_BYTES, FrameError, Kind, encode_frame
+from pyraft.net.refusal import PeerRefusedError
+from pyraft.net.tls import TlsFiles
 
 _MAGIC: Final = b"pyraft.io 1\n"
 _HEAD: Final = Struct(f"!{len(_MAGIC)}sQQQQ")

@@ -2,7 +2,7 @@
 
 NAME, NAME-wal      the database (`pyraft.io.log_file`)
 NAME-snapshot-N     the data of a large snapshot (`pyraft.io.snapshot_files`)
-NAME-synced         the mark, which counts synced commits (`pyraft.host.log.directory`)
+NAME-synced         the mark, which counts synced commits (`pyraft.disk.directory`)
 NAME-lock           locked while a process uses the log
 NAME-forming        a new database until it is complete (`pyraft.io.file_format`)
 """
@@ -13,9 +13,8 @@ import stat
 from pathlib import Path
 from typing import Final
 
-from pyraft.host.base import forks
-from pyraft.host.log.directory import LogPlace, decode_mark, lock_file, make_directory, write_empty_mark
-from pyraft.util import native
+from pyraft.disk.directory import LogPlace, decode_mark, lock_file, make_directory, write_empty_mark
+from pyraft.util import forks, native
 
 _PRIVATE: Final = 0o600
 

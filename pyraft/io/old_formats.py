@@ -16,8 +16,8 @@ from struct import Struct
 from struct import error as StructError  # noqa: N812
 from typing import Final, NamedTuple
 
-from pyraft.host.base.checksum import crc32
-from pyraft.host.log.directory import damaged
+from pyraft.disk.directory import damaged
+from pyraft.util.checksum import crc32
 from raftpb import Entry, EntryType, HardState, Snapshot
 from raftpb.codec import decode_hard_state, decode_snapshot
 

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from pyraft import Ready, Storage
-from pyraft.host.identity import Identity
-from pyraft.host.log.interface import GroupRecord, LogStore, Record, Write
+from pyraft.disk.identity import Identity
+from pyraft.disk.interface import GroupRecord, LogStore, Record, Write
 from rafttest.storage import tour
 from rafttest.storage.edges import check_least_size, check_outside
 from rafttest.storage.model import GroupState, ReadyWrite, StoreState

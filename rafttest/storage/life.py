@@ -24,8 +24,8 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any
 
-from pyraft.host.identity import Identity
-from pyraft.host.log.interface import LogStore, Record
+from pyraft.disk.identity import Identity
+from pyraft.disk.interface import LogStore, Record
 from rafttest.storage.as_log_store import batch_for, open_as_log_store, tour_for
 from rafttest.storage.model import StoreState, read
 

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, rule, run_state_machine_as_test
 
 from pyraft import WritableStorage
-from pyraft.host.log.interface import GroupRecord, LogStore, Record, Write
+from pyraft.disk.interface import GroupRecord, LogStore, Record, Write
 from pyraft.util import native
 from raftpb import ConfState, Entry, EntryType, HardState, Snapshot, SnapshotMetadata
 from rafttest.storage import tour

@@ -5,7 +5,7 @@
         └── read(store)                                  the contents of a real store
 
 The modelled and the real state are compared by value. The model follows the documentation in
-`pyraft.host.log.interface`, and is independent of the rules in `pyraft.host.log.transaction`.
+`pyraft.host.log.interface`, and is independent of the rules in `pyraft.disk.transaction`.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from dataclasses import dataclass, field, replace
 from types import MappingProxyType
 
 from pyraft import NO_LIMIT, Storage
-from pyraft.host.log.interface import Admission, GroupRecord, LogStore, NodesRecord, Record, Write
+from pyraft.disk.interface import Admission, GroupRecord, LogStore, NodesRecord, Record, Write
 from raftpb import Entry, HardState, Snapshot
 from rafttest.storage.laws import BrokenLawError, demand
 

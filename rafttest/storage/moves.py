@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from pyraft.host.log.interface import Admission, GroupRecord, NodesRecord, Record, Write
+from pyraft.disk.interface import Admission, GroupRecord, NodesRecord, Record, Write
 from raftpb import Entry, EntryType, HardState, Snapshot, SnapshotMetadata
 from rafttest.storage.model import GroupState, StoreState
 from rafttest.storage.values import Draw, above, entries, node_id, snapshot

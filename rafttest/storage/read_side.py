@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, rule, run_state_machine_as_test
 
 from pyraft import NO_LIMIT, Ready
-from pyraft.host.log.interface import GroupRecord, Write
+from pyraft.disk.interface import GroupRecord, Write
 from raftpb import Entry
 from rafttest.storage import tour
 from rafttest.storage.as_log_store import for_storage, is_compaction

@@ -23,7 +23,7 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
-from pyraft.host.log.interface import GroupRecord, Record, Write
+from pyraft.disk.interface import GroupRecord, Record, Write
 from rafttest.storage.as_log_store import NO_IDENTITY
 from rafttest.storage.disk import ROOT, Cut, Disk, Tree, read_tree
 from rafttest.storage.laws import BrokenLawError

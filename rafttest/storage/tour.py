@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from pyraft.host.log.interface import Admission, GroupRecord, NodesRecord, Record, Write
+from pyraft.disk.interface import Admission, GroupRecord, NodesRecord, Record, Write
 from raftpb import ConfState, Entry, EntryType, HardState, Snapshot, SnapshotMetadata
 from raftpb.integers import MAX_INTEGER
 from rafttest.storage.values import CONF_STATES, HIGH, JOINT, PLAIN, entry, noise

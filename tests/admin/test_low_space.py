@@ -8,8 +8,8 @@ from waiting import until
 
 from pyraft.admin import Health, Metrics
 from pyraft.admin.state import describe
+from pyraft.disk.files import DiskFiles
 from pyraft.host import GroupOptions, Host, HostOptions
-from pyraft.host.snapshots.files import DiskFiles
 from pyraft.host.support import disk_space
 
 pytestmark = pytest.mark.slow

@@ -17,10 +17,10 @@ from pyraft.admin import serve_admin
 from pyraft.admin.directory import admin_urls
 from pyraft.admin.state import NodeState, OpenPort, describe
 from pyraft.host import Client, Credential, Host, HostOptions, Secret, serve_clients
-from pyraft.host.base.system import System
-from pyraft.host.net.tcp import TcpStreams
+from pyraft.net.tcp import TcpStreams
 from pyraft.processes import free_ports
 from pyraft.service import Service, Settings, SettingsError
+from pyraft.util.system import System
 
 ALL, LOCAL = "0.0.0.0", "127.0.0.1"
 TOKEN = "t" * 32

@@ -2,8 +2,8 @@
 
 from programs_host import ELSEWHERE, FOUNDERS, Lines, start_pair
 
+from pyraft.disk.interface import Admission, GroupRecord, NodesRecord, Write
 from pyraft.host import HostOptions, MemoryLog, backup, conversion, open_sqlite, recovery, survivors
-from pyraft.host.log.interface import Admission, GroupRecord, NodesRecord, Write
 from pyraft.host.log.migration import migrate
 from raftpb import ConfState, Entry, HardState, Snapshot, SnapshotMetadata
 

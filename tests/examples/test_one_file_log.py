@@ -13,7 +13,7 @@ import pytest
 from hypothesis import Phase, settings
 
 from examples.one_file_log import OneFileLog, to_line
-from pyraft.host.log.interface import Admission, GroupRecord
+from pyraft.disk.interface import Admission, GroupRecord
 from rafttest.storage import check_log_store
 
 NOTES = GroupRecord(7, "notes", 1)

@@ -15,10 +15,10 @@ import sys
 from pathlib import Path
 
 from pyraft import WritableStorage
+from pyraft.disk import sqlite
+from pyraft.disk.directory import DataDirectoryError
+from pyraft.disk.interface import GroupRecord, Write
 from pyraft.host.errors import LogError
-from pyraft.host.log import sqlite
-from pyraft.host.log.directory import DataDirectoryError
-from pyraft.host.log.interface import GroupRecord, Write
 from pyraft.host.log.kinds import find_kind
 from pyraft.host.log.segments import files, store
 from pyraft.host.log.writer import LogWriter

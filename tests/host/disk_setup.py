@@ -11,10 +11,10 @@ from pathlib import Path
 from typing import TypeVar
 
 from pyraft import WritableStorage
-from pyraft.host.log.interface import GroupRecord, LogStore, Write
+from pyraft.disk.interface import GroupRecord, LogStore, Write
+from pyraft.disk.sqlite import SqliteLog, open_sqlite
 from pyraft.host.log.memory import MemoryLog
 from pyraft.host.log.segments.store import SegmentLog, open_segments
-from pyraft.host.log.sqlite import SqliteLog, open_sqlite
 from pyraft.host.log.writer import LogWriter
 from raftpb.enums import EntryType
 from raftpb.message import ConfState, Entry, HardState, Snapshot, SnapshotMetadata

@@ -27,7 +27,7 @@ from pyraft.host.net.client_frames import (
     encode_leader,
     encode_welcome,
 )
-from pyraft.host.net.frames import split_frame
+from pyraft.net.framing import split_frame
 from pyraft.processes import free_ports
 
 Answer = Callable[[int, Numbered], Numbered | None]

@@ -13,13 +13,13 @@ import pytest
 from durable_sums import KINDS, Sums
 from real_hosts import cluster, run
 
+from pyraft.disk.directory import MEMBER_IS_LOST, DataDirectory, unusable
+from pyraft.disk.files import DiskFiles
+from pyraft.disk.tables import cannot_open
 from pyraft.host import DataDirectoryError, GroupError, SnapshotDamagedError, recovery, survivors
 from pyraft.host.durable_state.directory import StateDirectory
 from pyraft.host.durable_state.sqlite_connection import StateConnection
-from pyraft.host.log.directory import MEMBER_IS_LOST, DataDirectory, unusable
 from pyraft.host.log.kinds import find_kind
-from pyraft.host.log.tables import cannot_open
-from pyraft.host.snapshots.files import DiskFiles
 
 PASSING = [errno.EMFILE, errno.ENOMEM, errno.EIO]
 LOSES_WRITES = re.compile("is lost|damaged|backup|remove this member|another survivor")

@@ -13,6 +13,7 @@ from real_hosts import TICK, cluster, run
 from waiting import until
 
 from examples.large_state import Words
+from pyraft.disk.interface import Admission, GroupRecord, Record
 from pyraft.host import (
     DataDirectoryError,
     GroupError,
@@ -24,7 +25,6 @@ from pyraft.host import (
     Request,
     cluster_id,
 )
-from pyraft.host.log.interface import Admission, GroupRecord, Record
 from pyraft.host.log.offline import describe
 from pyraft.processes import free_ports
 from rafttest.host_sim import Ledger

@@ -16,6 +16,7 @@ from host_cluster import Notebook
 from real_hosts import TICK, cluster, run
 from waiting import until
 
+from pyraft.disk.interface import GroupRecord, Record
 from pyraft.host import (
     GroupBusyError,
     GroupError,
@@ -27,7 +28,6 @@ from pyraft.host import (
     NotServedError,
     Request,
 )
-from pyraft.host.log.interface import GroupRecord, Record
 
 ALONE = HostOptions(
     cluster="c", node=1, data_dir=None, listen="127.0.0.1:0", founders={1: "127.0.0.1:1"}, tick_seconds=TICK

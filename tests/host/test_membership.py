@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pyraft.host.errors import ChangeRefusedError
 from pyraft.host.membership import Context, Goal, Members, Wish, founding_contexts
+from pyraft.util.errors import ChangeRefusedError
 from raftpb import ConfState
 
 THREE = Members(ConfState((1, 2, 3)), {1: "a:1", 2: "b:1", 3: "c:1"}, removed=frozenset({9}), version=5)

@@ -15,8 +15,8 @@ import pytest
 from virtual_hosts import Hosts, address, play
 
 from pyraft.host import Client, ClientLimits, Host, serve_clients
-from pyraft.host.net.limits import Limits
 from pyraft.host.options import GroupOptions, HostOptions
+from pyraft.net.limits import Limits
 from rafttest.training import Total, _free_address
 
 THREE = {1: "a:1", 2: "b:1", 3: "c:1"}

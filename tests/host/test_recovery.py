@@ -8,9 +8,9 @@ import pytest
 from real_hosts import Cluster, cluster, free_addresses, run
 from waiting import until
 
+from pyraft.disk.interface import Admission, GroupRecord, Write
 from pyraft.host import Host, HostOptions, recovery
 from pyraft.host.__main__ import main
-from pyraft.host.log.interface import Admission, GroupRecord, Write
 from pyraft.host.log.offline import changing
 from pyraft.host.membership import Context
 from pyraft.host.recovery import Recovered, move, recover, show

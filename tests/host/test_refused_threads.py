@@ -15,11 +15,11 @@ from thread_limit import NAMES_THE_LIMIT, no_new_threads
 from waiting import until
 
 from pyraft.host import Client, Host, HostOptions, LogError, NotServedError, backup
-from pyraft.host.base.workers import Workers
 from pyraft.host.log.memory import MemoryLog
 from pyraft.host.log.thread import LogThread
 from pyraft.host.log.writer import LogWriter
 from pyraft.host.support import run_main, to_thread
+from pyraft.util.workers import Workers
 
 
 @pytest.mark.parametrize("pool", ["workers", "default"])

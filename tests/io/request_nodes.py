@@ -8,8 +8,8 @@ import pytest
 from waiting import until
 
 from pyraft import Config, RawNode
-from pyraft.host.base.system import System
 from pyraft.io import NotServedError, Requests, SqliteStorage, Transport
+from pyraft.util.system import System
 from rafttest.virtual.loop import VirtualLoop
 from rafttest.virtual.network import VirtualNetwork, directions_between
 from rafttest.virtual.process import Process
@@ -130,7 +130,7 @@ def play(scenario, folder, monkeypatch):
 
     loop = VirtualLoop(lambda: LATENCY)
     loop.network = VirtualNetwork(loop, Random(1), lambda *_: LATENCY, lambda _: None)
-    monkeypatch.setattr("pyraft.host.net.tcp.System", lambda: System(Random(1), loop.network.make_socket))
+    monkeypatch.setattr("pyraft.net.tcp.System", lambda: System(Random(1), loop.network.make_socket))
     nodes = Nodes(loop, folder)
     try:
         loop.run_until_complete(run())

@@ -8,10 +8,10 @@ from random import Random
 from unittest.mock import patch
 
 from pyraft import Config, MemoryStorage, RawNode
-from pyraft.host.base.system import System
-from pyraft.host.net.frames import Kind, encode_frame, split_frame
-from pyraft.host.net.tcp import TcpStreams
 from pyraft.io import Limits, Transport
+from pyraft.net.framing import Kind, encode_frame, split_frame
+from pyraft.net.tcp import TcpStreams
+from pyraft.util.system import System
 from raftpb import Message, MessageType
 from rafttest.virtual.loop import VirtualLoop
 from rafttest.virtual.network import VirtualNetwork

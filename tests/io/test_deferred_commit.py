@@ -7,8 +7,8 @@ from random import Random
 import pytest
 
 from pyraft import Config, MemoryStorage, Peer, RawNode, Ready
-from pyraft.host.base.system import System
 from pyraft.io import SqliteStorage, Transport
+from pyraft.util.system import System
 from raftpb import Entry, EntryType, HardState, Message, MessageType
 from rafttest.virtual.loop import VirtualLoop
 from rafttest.virtual.network import VirtualNetwork
@@ -74,7 +74,7 @@ def play(tmp_path, monkeypatch):
     def play(scenario, **options):
         loop = VirtualLoop(lambda: LATENCY)
         loop.network = VirtualNetwork(loop, Random(1), lambda *_: LATENCY, lambda _: None)
-        monkeypatch.setattr("pyraft.host.net.tcp.System", lambda: System(Random(1), loop.network.make_socket))
+        monkeypatch.setattr("pyraft.net.tcp.System", lambda: System(Random(1), loop.network.make_socket))
         leader = Leader(tmp_path / "node" / "raft.db", **options)
         with leader.storage:
             loop.run_until_complete(leader.play(scenario))

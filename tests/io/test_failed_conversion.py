@@ -12,7 +12,7 @@ from test_storage_conversion import assert_whole, change, write_old
 from test_storage_files import LARGE, snapshot_files
 
 from pyraft import StorageError
-from pyraft.host.snapshots.files import DiskFiles
+from pyraft.disk.files import DiskFiles
 from pyraft.io import SqliteStorage, StorageDamagedError, StorageLockedError
 
 

@@ -10,8 +10,8 @@ from waiting import until
 
 from examples.own_loop.startup import running_node
 from pyraft import MemoryStorage
-from pyraft.host.net.frames import Kind
 from pyraft.io.initial_members import InitialMembers, OwnMembers
+from pyraft.net.framing import Kind
 from pyraft.processes import free_ports
 from raftpb import (
     ConfChange,

@@ -8,7 +8,7 @@ from test_reading_the_snapshot import NEW, OLD, Leader, ManualPool, SlowDisk
 from test_storage_files import LARGE, MEMBERS, save, snapshot_files
 
 from pyraft import Config, RawNode, SnapshotUnavailableError, StorageError
-from pyraft.host.snapshots.files import DiskFiles
+from pyraft.disk.files import DiskFiles
 from pyraft.io import SqliteStorage
 from pyraft.io.snapshot_files import INLINE_BYTES
 from pyraft.util import native

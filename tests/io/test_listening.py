@@ -6,9 +6,9 @@ import pytest
 from scripted_peer import virtual
 
 from pyraft import Config, MemoryStorage, RawNode
-from pyraft.host.net.resolver import Resolver
-from pyraft.host.net.tcp import TcpServer
 from pyraft.io import Secret, Transport
+from pyraft.net.resolver import Resolver
+from pyraft.net.tcp import TcpServer
 
 BEYOND_LOOPBACK = ["0.0.0.0:7100", "[::]:7100", "192.0.2.1:7100"]
 
@@ -26,7 +26,7 @@ def bound(monkeypatch):
         places.append(place[0])
         return TcpServer(socket.AF_INET, ("127.0.0.1", place[1]), *arguments, **options)
 
-    monkeypatch.setattr("pyraft.host.net.tcp.TcpServer", server)
+    monkeypatch.setattr("pyraft.net.tcp.TcpServer", server)
     return places
 
 

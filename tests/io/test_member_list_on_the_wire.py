@@ -6,7 +6,7 @@ import pytest
 from scripted_peer import greet, running, virtual
 
 from pyraft import MemoryStorage
-from pyraft.host.net.frames import Kind
+from pyraft.net.framing import Kind
 from raftpb import ConfChange, ConfChangeType, ConfState, Entry, EntryType, HardState, encode_conf_change
 
 COMPLETE, PARTIAL = b"\1", b"\0"

@@ -17,7 +17,7 @@ from scripted_peer import (
     virtual,
 )
 
-from pyraft.host.net.frames import Kind, encode_frame
+from pyraft.net.framing import Kind, encode_frame
 from raftpb import Entry, Message, MessageType, encode_message
 
 

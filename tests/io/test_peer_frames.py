@@ -3,7 +3,7 @@
 import pytest
 from scripted_peer import ME, greet, heartbeat, running, virtual
 
-from pyraft.host.net.frames import Kind
+from pyraft.net.framing import Kind
 from raftpb import Message, MessageType, Snapshot, SnapshotMetadata, decode_message, encode_message
 
 SPARE_BYTES = 256 * 1024

@@ -14,9 +14,9 @@ from test_links import address, answer, append
 from test_own_transport import Spy, beat, snap
 
 from pyraft import SnapshotStatus
-from pyraft.host.net.frames import Kind, encode_frame, split_frame
 from pyraft.io import Limits, Transport
 from pyraft.io.hello import Hello
+from pyraft.net.framing import Kind, encode_frame, split_frame
 from raftpb import Entry, Message, MessageType, decode_message, encode_message
 from rafttest.virtual.machine import VirtualMachine
 

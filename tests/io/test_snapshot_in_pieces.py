@@ -10,7 +10,7 @@ import pytest
 from needs import needs_recorder
 
 from pyraft import Config, Peer, RawNode, SnapshotUnavailableError, StorageError
-from pyraft.host.snapshots.files import DiskFiles
+from pyraft.disk.files import DiskFiles
 from pyraft.io import SqliteStorage, snapshot_files
 from pyraft.util import native
 from raftpb import EntryType, Snapshot, decode_change

@@ -9,8 +9,8 @@ from dataclasses import replace
 import pytest
 
 from pyraft.__main__ import main
+from pyraft.disk.identity import group_number
 from pyraft.host import BlockingHost, DataDirectoryError
-from pyraft.host.identity import group_number
 from rafttest.host_sim.calls import GroupFacts
 
 from .cluster import GROUP

@@ -14,7 +14,7 @@ from waiting import until
 
 from pyraft.admin import HttpPort, http_port
 from pyraft.host import new_event_loop
-from pyraft.host.net.limits import Limits
+from pyraft.net.limits import Limits
 
 WITH_TLS = [f"{name}, TLS" for name in OPENERS if name != "shardkv page"]
 ALL = [*OPENERS, *WITH_TLS]

@@ -10,10 +10,10 @@ from deployment import Notes, simulate
 from manual import commands, fill, refuse, run, succeed
 
 from pyraft.admin.health import Health
+from pyraft.disk.interface import NodesRecord
+from pyraft.disk.transaction import needs_sync
 from pyraft.host import HostError
-from pyraft.host.log.interface import NodesRecord
 from pyraft.host.log.offline import changing
-from pyraft.host.log.transaction import needs_sync
 from pyraft.host.recovery import readmit, recover, show
 from pyraft.host.survivors import compare
 

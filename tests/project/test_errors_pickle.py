@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from pyraft.core.errors import DropReason, ReadDropReason
-from pyraft.host.net.nodes import Refusal
+from pyraft.net.refusal import Refusal
 from raftpb import Message, MessageType
 from raftpb.errors import InvalidReason
 

@@ -9,7 +9,7 @@ from released_code import V0_2, V0_16, cases_since, run
 from examples.file_storage import FileStorage
 from examples.one_file_log import OneFileLog
 from pyraft import NO_LIMIT
-from pyraft.host.log.interface import GroupRecord
+from pyraft.disk.interface import GroupRecord
 from raftpb import ConfState, Entry, EntryType, HardState, Snapshot, SnapshotMetadata
 
 pytestmark = pytest.mark.slow

@@ -12,7 +12,7 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any, TypeVar
 
-from pyraft.host.base.workers import C, Workers, outlive
+from pyraft.util.workers import C, Workers, outlive
 
 T = TypeVar("T")
 

@@ -11,8 +11,7 @@ import os
 from contextlib import suppress
 from typing import Final
 
-from pyraft.host.base import forks
-from pyraft.util import native
+from pyraft.util import forks, native
 
 _KEPT: Final[dict[int, os.stat_result]] = {}
 """The unused descriptors that could not be closed yet, with the status of their files."""

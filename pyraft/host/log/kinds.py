@@ -9,10 +9,10 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from pyraft.command import what_is_missing
-from pyraft.host.log import sqlite
-from pyraft.host.log.directory import DATA, DataDirectory, kind_of
+from pyraft.disk import sqlite
+from pyraft.disk.directory import DATA, DataDirectory, kind_of
+from pyraft.disk.transaction import CheckedStore, View
 from pyraft.host.log.segments import store as segments
-from pyraft.host.log.transaction import CheckedStore, View
 from pyraft.util import native
 
 

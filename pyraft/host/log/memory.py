@@ -1,6 +1,6 @@
 """MemoryLog: a LogStore whose contents are lost when the process ends, for tests and caches.
 
-It accepts and refuses the same writes as `pyraft.host.log.sqlite`. To simulate a restart, call `reopen` and pass it to
+It accepts and refuses the same writes as `pyraft.disk.sqlite`. To simulate a restart, call `reopen` and pass it to
 a new host.
 """
 
@@ -11,8 +11,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 
 from pyraft import MemoryStorage
-from pyraft.host.identity import Identity
-from pyraft.host.log.transaction import CheckedStore, Contents, Transaction, restored
+from pyraft.disk.identity import Identity
+from pyraft.disk.transaction import CheckedStore, Contents, Transaction, restored
 from raftpb import Entry, Snapshot
 
 

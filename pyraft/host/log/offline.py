@@ -12,12 +12,12 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from pyraft.disk.directory import DATA, DataDirectory
+from pyraft.disk.identity import Identity, drawn_id
+from pyraft.disk.interface import GroupRecord
+from pyraft.disk.transaction import CheckedStore, View
 from pyraft.host.errors import LogError
-from pyraft.host.identity import Identity, drawn_id
-from pyraft.host.log.directory import DATA, DataDirectory
-from pyraft.host.log.interface import GroupRecord
 from pyraft.host.log.kinds import choose_kind, find_kind, kind_in
-from pyraft.host.log.transaction import CheckedStore, View
 from raftpb import ConfState
 
 

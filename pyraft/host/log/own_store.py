@@ -5,8 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
-from pyraft.host.log.directory import DataDirectoryError, DirectoryLockedError, exists, has_log
-from pyraft.host.log.interface import LogStore
+from pyraft.disk.directory import DataDirectoryError, DirectoryLockedError, exists, has_log
+from pyraft.disk.interface import LogStore
 from pyraft.host.log.offline import reading
 
 _WAY_OUT: Final = (

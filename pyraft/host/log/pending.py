@@ -6,7 +6,7 @@ from abc import abstractmethod
 
 from mypy_extensions import mypyc_attr
 
-from pyraft.host.identity import MAX_ID
+from pyraft.disk.identity import MAX_ID
 from raftpb import Entry
 
 

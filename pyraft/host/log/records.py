@@ -5,9 +5,9 @@ from __future__ import annotations
 import struct
 from typing import Final
 
-from pyraft.host.identity import Identity
-from pyraft.host.log.interface import GroupRecord
-from pyraft.host.log.transaction import LogSummary
+from pyraft.disk.identity import Identity
+from pyraft.disk.interface import GroupRecord
+from pyraft.disk.transaction import LogSummary
 from raftpb import Snapshot, SnapshotMetadata, decode_conf_state, encode_conf_state
 
 _NARROW: Final = struct.Struct(">7I")

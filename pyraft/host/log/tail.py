@@ -14,8 +14,8 @@ from collections import deque
 from collections.abc import Callable, Iterable
 
 from pyraft import CompactedError, MemoryStorage, SnapshotOutOfDateError, UnavailableError
+from pyraft.disk.directory import DataDirectoryError
 from pyraft.host.errors import LogError
-from pyraft.host.log.directory import DataDirectoryError
 from raftpb import ConfState, Entry, HardState, Snapshot, SnapshotMetadata
 from raftpb.errors import with_cause
 

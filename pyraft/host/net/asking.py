@@ -5,20 +5,14 @@ from __future__ import annotations
 import asyncio
 
 from pyraft.host.net.collaborators import Collaborators
-from pyraft.host.net.frames import (
-    CONTROL_BYTES,
-    FrameError,
-    Kind,
-    Lane,
-    decode_group_refusal,
-    decode_refusal,
-    encode_frame,
-)
+from pyraft.host.net.frames import CONTROL_BYTES, Lane, decode_group_refusal, decode_refusal
 from pyraft.host.net.handshake import FAILURES
 from pyraft.host.net.incoming import read_offer
-from pyraft.host.net.nodes import PeerRefusedError, Refusal, RefusedByPeerError
-from pyraft.host.net.problems import describe
+from pyraft.host.net.nodes import RefusedByPeerError
 from pyraft.host.net.snapshot_frames import Ask, decode_not_taken, decode_offer, encode_ask
+from pyraft.net.framing import FrameError, Kind, encode_frame
+from pyraft.net.problems import describe
+from pyraft.net.refusal import PeerRefusedError, Refusal
 from raftpb import DecodeError, Snapshot, decode_message
 
 

@@ -9,10 +9,11 @@ from typing import Protocol
 
 from pyraft.host.base.figures import Figures
 from pyraft.host.net.handshake import Dialer
-from pyraft.host.net.limits import Limits
-from pyraft.host.net.nodes import NodeTable, Refusal
-from pyraft.host.net.quiet_log import QuietLog
+from pyraft.host.net.nodes import NodeTable
 from pyraft.host.net.transfer import Transfers
+from pyraft.net.limits import Limits
+from pyraft.net.quiet_log import QuietLog
+from pyraft.net.refusal import Refusal
 
 
 class Reporter(Protocol):

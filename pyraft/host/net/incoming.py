@@ -8,26 +8,24 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Final
 
-from pyraft.host.net.connection import Connection
 from pyraft.host.net.frames import (
     CONTROL_BYTES,
     MESSAGE_OVERHEAD,
-    FrameError,
-    Kind,
     decode_messages,
     decode_nodes,
     decode_note,
-    encode_frame,
     encode_group_refusal,
 )
-from pyraft.host.net.limits import Limits
 from pyraft.host.net.nodes import NodeTable
-from pyraft.host.net.problems import GroupNotHereError, describe
-from pyraft.host.net.quiet_log import QuietLog
 from pyraft.host.net.snapshot_frames import Ask, Offer, decode_ask, decode_offer, encode_not_taken
 from pyraft.host.net.transfer import Transfers
 from pyraft.host.snapshots.manifest import Manifest
 from pyraft.host.snapshots.store import SnapshotDamagedError, SnapshotReader
+from pyraft.net.connection import Connection
+from pyraft.net.framing import FrameError, Kind, encode_frame
+from pyraft.net.limits import Limits
+from pyraft.net.problems import GroupNotHereError, describe
+from pyraft.net.quiet_log import QuietLog
 from raftpb import DecodeError, Message, StepError, decode_message, encode_message
 from raftpb.enums import MSG_PROP, MSG_READ_INDEX, MSG_SNAP, MSG_TRANSFER_LEADER
 

@@ -14,9 +14,10 @@ from pyraft.host.net.client_frames import (
     encode_answers,
     encode_welcome,
 )
-from pyraft.host.net.connection import Connection
-from pyraft.host.net.frames import BATCH_BYTES, FrameError, Kind, encode_frame, encode_refusal
-from pyraft.host.net.nodes import Refusal
+from pyraft.host.net.frames import BATCH_BYTES, encode_refusal
+from pyraft.net.connection import Connection
+from pyraft.net.framing import FrameError, Kind, encode_frame
+from pyraft.net.refusal import Refusal
 
 Answer = Callable[[int, bytes], tuple[Code, bytes]]
 """A callback that maps a request's kind and data to the answer's code and data."""

@@ -7,9 +7,9 @@ from collections import deque
 
 from pyraft.host.base.figures import Figures
 from pyraft.host.net.collaborators import Reporter
-from pyraft.host.net.connection import Connection
 from pyraft.host.net.frames import BATCH_BYTES, BATCH_MESSAGES, encode_messages
-from pyraft.host.net.limits import Limits
+from pyraft.net.connection import Connection
+from pyraft.net.limits import Limits
 
 
 class MessageLane:

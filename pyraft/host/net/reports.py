@@ -6,7 +6,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Callable
 
-from pyraft.host.net.nodes import Refusal
+from pyraft.net.refusal import Refusal
 
 
 class Reports:

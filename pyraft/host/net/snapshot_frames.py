@@ -7,8 +7,9 @@ from dataclasses import dataclass
 from struct import Struct
 from typing import Final
 
-from pyraft.host.identity import MAX_ID
-from pyraft.host.net.frames import FrameError, Kind, cut_text, encode_frame, readable_text
+from pyraft.disk.identity import MAX_ID
+from pyraft.host.net.frames import cut_text, readable_text
+from pyraft.net.framing import FrameError, Kind, encode_frame
 
 PIECE_BYTES: Final = 256 * 1024
 """Maximum number of block bytes in one PIECE frame."""

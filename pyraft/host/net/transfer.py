@@ -27,10 +27,6 @@ from itertools import chain, zip_longest
 from typing import Final, TypeVar
 
 from pyraft.host.base.figures import Figures
-from pyraft.host.base.workers import Workers
-from pyraft.host.net.connection import Connection
-from pyraft.host.net.frames import FrameError, Kind, encode_frame
-from pyraft.host.net.limits import Limits
 from pyraft.host.net.rate import Rate
 from pyraft.host.net.snapshot_frames import (
     PIECE_BYTES,
@@ -46,6 +42,10 @@ from pyraft.host.net.snapshot_frames import (
 from pyraft.host.snapshots.manifest import BLOCK_BYTES, Blocks, Manifest
 from pyraft.host.snapshots.partial import Partial
 from pyraft.host.snapshots.store import SnapshotReader, SnapshotStore
+from pyraft.net.connection import Connection
+from pyraft.net.framing import FrameError, Kind, encode_frame
+from pyraft.net.limits import Limits
+from pyraft.util.workers import Workers
 from raftpb import Snapshot
 
 logger = logging.getLogger(__name__)

@@ -11,11 +11,11 @@ import asyncio
 import logging
 from typing import Final, cast
 
-from pyraft.host.base.workers import as_error
 from pyraft.host.machine import AsyncStateMachine
 from pyraft.host.replica.machine.state import Unfinished, checked_replies
 from pyraft.host.replica.replica import Replica
 from pyraft.host.replica.requests.reads import Reads
+from pyraft.util.workers import as_error
 
 logger = logging.getLogger("pyraft.host.driver")
 

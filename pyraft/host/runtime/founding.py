@@ -11,16 +11,17 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Collection, Coroutine, Mapping
 
+from pyraft.disk.identity import cluster_id, founding_number
+from pyraft.disk.interface import Admission, GroupRecord
 from pyraft.host.base.announcements import BEHIND, Announcements
 from pyraft.host.errors import GroupError
-from pyraft.host.identity import cluster_id, founding_number
-from pyraft.host.log.interface import Admission, GroupRecord
 from pyraft.host.log.writer import LogWriter
 from pyraft.host.membership import list_ids
-from pyraft.host.net.nodes import NodeTable, PeerRefusedError
+from pyraft.host.net.nodes import NodeTable
 from pyraft.host.net.transport import Transport
 from pyraft.host.replica.driver import Driver
 from pyraft.host.runtime.rivals import Rivals
+from pyraft.net.refusal import PeerRefusedError
 
 
 class NewGroups:

@@ -14,13 +14,14 @@ import logging
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 
+from pyraft.disk.interface import NodesRecord, Write
 from pyraft.host.base.lifecycle import Phase
 from pyraft.host.errors import LogError
-from pyraft.host.log.interface import NodesRecord, Write
 from pyraft.host.log.writer import LogWriter
-from pyraft.host.net.nodes import NodeTable, Refusal
+from pyraft.host.net.nodes import NodeTable
 from pyraft.host.net.recovery_records import ALL_GROUPS, explain_mark
 from pyraft.host.replica.driver import Driver
+from pyraft.net.refusal import Refusal
 
 logger = logging.getLogger("pyraft.host.recoveries")
 

@@ -12,8 +12,9 @@ import asyncio
 from collections.abc import Callable, Coroutine
 
 from pyraft.host.membership import list_ids
-from pyraft.host.net.nodes import Node, NodeTable, Refusal
+from pyraft.host.net.nodes import Node, NodeTable
 from pyraft.host.options import HostOptions
+from pyraft.net.refusal import Refusal
 
 
 class Rivals:

@@ -5,10 +5,10 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Protocol
 
-from pyraft.host.base.checksum import crc32
+from pyraft.disk.files import Files
 from pyraft.host.snapshots.file_writer import SYNC_BLOCKS
-from pyraft.host.snapshots.files import Files
 from pyraft.host.snapshots.manifest import BLOCK_BYTES, Blocks, File, Manifest
+from pyraft.util.checksum import crc32
 from raftpb import Snapshot
 
 

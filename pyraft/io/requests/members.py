@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from pyraft.host import ChangeRefusedError
+from pyraft.util.errors import ChangeRefusedError
 
 
 @dataclass(frozen=True)

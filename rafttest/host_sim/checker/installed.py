@@ -6,8 +6,8 @@ listener and its connections.
 
 from __future__ import annotations
 
+from pyraft.disk.identity import group_number
 from pyraft.host import Group, Host, Members
-from pyraft.host.identity import group_number
 from pyraft.host.snapshots.saved import owner_of
 from rafttest.host_sim.checker.history import History
 

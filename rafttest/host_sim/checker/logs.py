@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from pyraft.host.log.interface import Record, Write
+from pyraft.disk.interface import Record, Write
 from raftpb import Entry
 from rafttest.host_sim.checker.history import Report
 

@@ -53,7 +53,7 @@ def test_loopback_address_needs_no_flag(flag, monkeypatch):
 
 @pytest.mark.slow
 def test_insecure_reaches_the_transport_and_a_loopback_api_still_refuses_other_names(tmp_path, monkeypatch):
-    monkeypatch.setattr("pyraft.host.net.open_ports.is_loopback", lambda _: False)  # No test opens a real port widely.
+    monkeypatch.setattr("pyraft.net.open_ports.is_loopback", lambda _: False)  # No test opens a real port widely.
     peers, port = free_ports(2)
     flags = ["--insecure", "--first-start", f"--cluster=127.0.0.1:{peers}", f"--port={port}", f"--data-dir={tmp_path}"]
     monkeypatch.setattr(sys, "argv", ["own_loop", *flags])

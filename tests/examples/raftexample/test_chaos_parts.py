@@ -28,8 +28,9 @@ from examples.raftexample.chaos.tenancy import Tenancy
 from examples.raftexample.chaos.timeline import COLOURS, Timeline
 from examples.raftexample.client import Client, UnknownOutcomeError
 from examples.raftexample.cluster import Cluster
-from pyraft.host.net.frames import Kind, Lane, encode_frame, encode_hello
+from pyraft.host.net.frames import Lane, encode_hello
 from pyraft.host.net.nodes import Hello, Node
+from pyraft.net.framing import Kind, encode_frame
 from rafttest.linearizability import Operation
 
 

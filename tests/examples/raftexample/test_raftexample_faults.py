@@ -16,8 +16,8 @@ from examples.raftexample import node
 from examples.raftexample.client import Client, RefusedError, UnknownOutcomeError
 from examples.raftexample.cluster_processes import ClusterProcesses
 from examples.raftexample.settings import Settings, parse
+from pyraft.disk.directory import DATA
 from pyraft.host import GroupError, Host
-from pyraft.host.log.directory import DATA
 
 EXIT_REFUSED = 1
 EXIT_DISK = 74

@@ -22,8 +22,8 @@ from examples.raftexample import clients, ctl
 from examples.raftexample.client import Client, RefusedError, UnknownOutcomeError
 from examples.raftexample.operation import endpoints
 from examples.raftexample.security.authority import make
+from pyraft.disk.files import DiskFiles
 from pyraft.host import Host
-from pyraft.host.snapshots.files import DiskFiles
 
 ROOT = Path(__file__).parents[3]
 PAGE = ROOT / "docs" / "metrics.md"

@@ -8,9 +8,9 @@ from urllib.parse import unquote, urlsplit
 
 import pytest
 
-from pyraft.host.base.sqlite_paths import database_uri
-from pyraft.host.log.directory import make_directory
-from pyraft.host.snapshots.files import DiskFiles
+from pyraft.disk.directory import make_directory
+from pyraft.disk.files import DiskFiles
+from pyraft.disk.sqlite_paths import database_uri
 from pyraft.io import SqliteStorage
 
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from virtual_time import run
 
-from pyraft.host.base.workers import outlive
+from pyraft.util.workers import outlive
 
 
 async def fail(after: float) -> None:

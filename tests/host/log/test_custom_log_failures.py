@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 from virtual_hosts import play
 
+from pyraft.disk.interface import NodesRecord
 from pyraft.host import LogError
-from pyraft.host.log.interface import NodesRecord
 from pyraft.host.log.writer import LogWriter
 from rafttest.virtual.host_machine import HostMachine
 

@@ -8,10 +8,10 @@ import pytest
 from host_cluster import Notebook
 from real_hosts import Cluster, run
 
+from pyraft.disk.directory import kind_of
 from pyraft.host import DataDirectoryError, HostOptions, backup
 from pyraft.host.__main__ import main as pyraft
 from pyraft.host.conversion import first_members, write_directory, write_groups
-from pyraft.host.log.directory import kind_of
 from pyraft.service import Settings
 
 ROCKSDB = pytest.param("rocksdb", marks=pytest.mark.skipif(not find_spec("rocksdict"), reason="needs rocksdict"))

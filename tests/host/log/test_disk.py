@@ -35,9 +35,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pyraft import COMPILED, MemoryStorage
+from pyraft.disk import directory, sqlite
+from pyraft.disk.interface import GroupRecord, Record, Write
 from pyraft.host.errors import LogError
-from pyraft.host.log import directory, sqlite
-from pyraft.host.log.interface import GroupRecord, Record, Write
 from pyraft.host.log.memory import MemoryLog
 from pyraft.host.log.writer import LogWriter
 from raftpb.message import HardState

@@ -25,10 +25,10 @@ from disk_setup import (
     write_and_close,
 )
 
-from pyraft.host.log import sqlite
-from pyraft.host.log.directory import DataDirectoryError
-from pyraft.host.log.interface import GroupRecord, NodesRecord, Write
-from pyraft.host.log.tables import checksum
+from pyraft.disk import sqlite
+from pyraft.disk.directory import DataDirectoryError
+from pyraft.disk.interface import GroupRecord, NodesRecord, Write
+from pyraft.disk.tables import checksum
 from raftpb.message import HardState
 
 

@@ -20,9 +20,9 @@ from disk_setup import SqlitePlace, contents, entries, killed, reopened, write_a
 from faulty_disk import HERE, FaultyDisk, compile_library
 from real_hosts import free_addresses
 
-from pyraft.host.log import sqlite
-from pyraft.host.log.directory import DATA, DataDirectory, DataDirectoryError
-from pyraft.host.log.interface import NodesRecord, Write
+from pyraft.disk import sqlite
+from pyraft.disk.directory import DATA, DataDirectory, DataDirectoryError
+from pyraft.disk.interface import NodesRecord, Write
 from pyraft.host.log.kinds import find_kind
 from pyraft.util import native
 

@@ -13,9 +13,9 @@ from pathlib import Path
 import pytest
 from disk_setup import CONF, DIRECTORY, LOG, contents, entries, group, open_log, scratch, snapshot, write_all
 
-from pyraft.host.identity import Identity
-from pyraft.host.log.directory import DataDirectoryError
-from pyraft.host.log.interface import GroupRecord, NodesRecord, Write
+from pyraft.disk.directory import DataDirectoryError
+from pyraft.disk.identity import Identity
+from pyraft.disk.interface import GroupRecord, NodesRecord, Write
 from raftpb import Entry, EntryType
 from raftpb.message import ConfState, HardState, Snapshot
 

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 from disk_setup import CONF, LOG, entries, group, killed, open_log, reopened, scratch, snapshot, write_all
 
+from pyraft.disk.directory import DataDirectory, DataDirectoryError
+from pyraft.disk.interface import GroupRecord, NodesRecord, Write
 from pyraft.host.errors import LogError
-from pyraft.host.log.directory import DataDirectory, DataDirectoryError
-from pyraft.host.log.interface import GroupRecord, NodesRecord, Write
 from pyraft.host.log.offline import GroupDescription, changing, describe
 from raftpb.message import ConfState, HardState
 

@@ -27,10 +27,10 @@ from disk_setup import (
     write_all,
 )
 
-from pyraft.host.identity import Identity
-from pyraft.host.log.directory import DataDirectoryError
-from pyraft.host.log.interface import Admission, GroupRecord, NodesRecord, Record, Write
-from pyraft.host.log.sqlite import open_sqlite
+from pyraft.disk.directory import DataDirectoryError
+from pyraft.disk.identity import Identity
+from pyraft.disk.interface import Admission, GroupRecord, NodesRecord, Record, Write
+from pyraft.disk.sqlite import open_sqlite
 from raftpb.message import Entry, HardState
 
 

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from pyraft.host.log import watch
-from pyraft.host.log.directory import DataDirectoryError, lost
+from pyraft.disk import watch
+from pyraft.disk.directory import DataDirectoryError, lost
 
 
 @pytest.fixture

@@ -28,9 +28,9 @@ from disk_setup import (
 )
 
 from pyraft import NO_LIMIT, CompactedError, MemoryStorage, SnapshotOutOfDateError, UnavailableError
+from pyraft.disk.interface import Write
 from pyraft.host.errors import LogError
 from pyraft.host.log import offline
-from pyraft.host.log.interface import Write
 from raftpb import HardState
 from rafttest.storage.model import RefusedRecordError, StoreState, read
 

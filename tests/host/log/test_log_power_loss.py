@@ -12,8 +12,8 @@ from disk_setup import entries, group, snapshot
 from needs import needs_recorder
 from power_cuts import PowerCuts, acknowledge
 
-from pyraft.host.log.directory import DATA, DataDirectoryError, kind_of, lost
-from pyraft.host.log.interface import Admission, GroupRecord, Write
+from pyraft.disk.directory import DATA, DataDirectoryError, kind_of, lost
+from pyraft.disk.interface import Admission, GroupRecord, Write
 from pyraft.host.log.kinds import choose_kind, find_kind
 from pyraft.host.log.migration import migrate
 from pyraft.host.log.segments import files, store

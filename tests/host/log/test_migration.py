@@ -8,13 +8,13 @@ from pathlib import Path
 import pytest
 from disk_setup import LOG, contents, entries, group, scratch, snapshot, write_all
 
+from pyraft.disk.directory import DataDirectoryError, kind_of
+from pyraft.disk.interface import GroupRecord, NodesRecord, Write
+from pyraft.disk.transaction import CheckedStore
 from pyraft.host.__main__ import main
 from pyraft.host.log import migration
-from pyraft.host.log.directory import DataDirectoryError, kind_of
-from pyraft.host.log.interface import GroupRecord, NodesRecord, Write
 from pyraft.host.log.kinds import find_kind
 from pyraft.host.log.migration import migrate
-from pyraft.host.log.transaction import CheckedStore
 from raftpb import HardState
 
 WRITES = [

@@ -10,12 +10,12 @@ from unittest.mock import Mock
 import pytest
 from disk_setup import PLACES, RocksPlace, SegmentsPlace, entries, group, reopened, scratch, snapshot
 
+from pyraft.disk.directory import DATA, DataDirectoryError, kind_of, reset_mark
+from pyraft.disk.interface import Write
+from pyraft.disk.transaction import LogSummary
 from pyraft.host.log import migration, offline, records
-from pyraft.host.log.directory import DATA, DataDirectoryError, kind_of, reset_mark
-from pyraft.host.log.interface import Write
 from pyraft.host.log.segments import files, frames, store
 from pyraft.host.log.segments.reading import read_segments
-from pyraft.host.log.transaction import LogSummary
 from pyraft.util import native
 from raftpb import HardState
 

@@ -27,9 +27,9 @@ from disk_setup import (
 from test_disk import Model
 
 from pyraft import CompactedError, MemoryStorage
+from pyraft.disk.directory import DataDirectoryError
+from pyraft.disk.interface import GroupRecord, LogStore, NodesRecord, Write
 from pyraft.host.errors import LogError
-from pyraft.host.log.directory import DataDirectoryError
-from pyraft.host.log.interface import GroupRecord, LogStore, NodesRecord, Write
 from pyraft.host.log.segments import files, frames, store
 from raftpb import Entry, HardState
 

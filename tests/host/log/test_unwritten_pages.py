@@ -14,8 +14,8 @@ import pytest
 from disk_setup import SegmentsPlace, SqlitePlace, contents, entries, group, reopened, scratch
 
 from pyraft import StorageError
-from pyraft.host.log.directory import DataDirectoryError
-from pyraft.host.log.interface import Write
+from pyraft.disk.directory import DataDirectoryError
+from pyraft.disk.interface import Write
 from pyraft.io import SqliteStorage
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has this fault")
@@ -99,7 +99,7 @@ def test_sqlite_log_keeps_its_commits_if_the_next_start_fails_too(killed, cache)
     place, acknowledged = killed
     cache.fail_sync(place.directory / "raft.db")
     failure = OSError(errno.EIO, "I/O error")
-    with patch("pyraft.host.log.sqlite.rewrite_file", side_effect=failure), pytest.raises(DataDirectoryError):
+    with patch("pyraft.disk.sqlite.rewrite_file", side_effect=failure), pytest.raises(DataDirectoryError):
         place.open()
     cache.evict()
     assert reopened(place) == acknowledged

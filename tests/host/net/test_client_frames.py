@@ -25,7 +25,7 @@ from pyraft.host.net.client_frames import (
     encode_requests,
     encode_welcome,
 )
-from pyraft.host.net.frames import FrameError, Kind, split_frame
+from pyraft.net.framing import FrameError, Kind, split_frame
 
 U64 = st.integers(0, 2**64 - 1)
 U32 = st.integers(1, 2**32 - 1)

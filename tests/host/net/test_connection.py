@@ -26,10 +26,11 @@ from transport_hosts import (
 )
 from virtual_time import run as run_in_virtual_time
 
-from pyraft.host.net import connection
-from pyraft.host.net.connection import Connection
-from pyraft.host.net.frames import Kind, Lane, encode_frame
-from pyraft.host.net.limits import Limits
+from pyraft.host.net.frames import Lane
+from pyraft.net import connection
+from pyraft.net.connection import Connection
+from pyraft.net.framing import Kind, encode_frame
+from pyraft.net.limits import Limits
 from raftpb import Entry, Message, MessageType
 
 

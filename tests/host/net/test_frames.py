@@ -8,13 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pyraft.host.identity import MAX_ADDRESS_BYTES
+from pyraft.disk.identity import MAX_ADDRESS_BYTES
 from pyraft.host.net.frames import (
     BATCH_MESSAGES,
-    HELLO_BYTES,
-    TEXT_BYTES,
-    FrameError,
-    Kind,
     Lane,
     decode_group_refusal,
     decode_hello,
@@ -22,7 +18,6 @@ from pyraft.host.net.frames import (
     decode_nodes,
     decode_note,
     decode_refusal,
-    encode_frame,
     encode_group_refusal,
     encode_hello,
     encode_messages,
@@ -30,9 +25,8 @@ from pyraft.host.net.frames import (
     encode_note,
     encode_refusal,
     pack_message,
-    split_frame,
 )
-from pyraft.host.net.nodes import MAX_NAME_BYTES, Hello, Node, Refusal
+from pyraft.host.net.nodes import MAX_NAME_BYTES, Hello, Node
 from pyraft.host.net.snapshot_frames import (
     Ask,
     Offer,
@@ -48,6 +42,8 @@ from pyraft.host.net.snapshot_frames import (
     encode_piece,
     encode_want,
 )
+from pyraft.net.framing import HELLO_BYTES, TEXT_BYTES, FrameError, Kind, encode_frame, split_frame
+from pyraft.net.refusal import Refusal
 
 NODE = Node(id=1, address="10.0.0.1:7000", client="http://a", directory=0xD1, incarnation=3, nonce=0xABCDEF)
 HELLO = Hello(cluster="prod", cluster_id="0123456789abcdef", to=2, node=NODE)

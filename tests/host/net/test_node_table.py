@@ -12,9 +12,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 from waiting import until
 
-from pyraft.host.identity import Identity
+from pyraft.disk.identity import Identity
 from pyraft.host.net import nodes as module
-from pyraft.host.net.nodes import Hello, Node, NodeTable, PeerRefusedError, Refusal
+from pyraft.host.net.nodes import Hello, Node, NodeTable
+from pyraft.net.refusal import PeerRefusedError, Refusal
 
 ME = Identity(cluster="c", cluster_id="f", node=1, directory=11, incarnation=1)
 TWO = Node(id=2, address="10.0.0.2:1", client="http://two", directory=22, incarnation=3, nonce=33)

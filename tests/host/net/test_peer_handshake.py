@@ -29,11 +29,13 @@ from transport_hosts import (
     until,
 )
 
-from pyraft.host.identity import Identity
-from pyraft.host.net.frames import PROTOCOL, Kind, Lane, encode_hello, encode_refusal
-from pyraft.host.net.limits import Limits
-from pyraft.host.net.nodes import Node, Refusal
-from pyraft.host.net.problems import GroupNotHereError
+from pyraft.disk.identity import Identity
+from pyraft.host.net.frames import PROTOCOL, Lane, encode_hello, encode_refusal
+from pyraft.host.net.nodes import Node
+from pyraft.net.framing import Kind
+from pyraft.net.limits import Limits
+from pyraft.net.problems import GroupNotHereError
+from pyraft.net.refusal import Refusal
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -6,7 +6,7 @@ import logging
 
 import pytest
 
-from pyraft.host.net.quiet_log import QuietLog
+from pyraft.net.quiet_log import QuietLog
 
 
 class Clock:

@@ -12,8 +12,8 @@ from dataclasses import replace
 import pytest
 from transport_hosts import QUICK, Host, heartbeat, hosts, listening, run, running, until
 
-from pyraft.host.net.limits import Limits
-from pyraft.host.net.resolver import Resolver, split_address
+from pyraft.net.limits import Limits
+from pyraft.net.resolver import Resolver, split_address
 
 
 class LookUps:

@@ -27,9 +27,9 @@ from transport_hosts import (
 )
 from virtual_time import run as run_virtually
 
-from pyraft.host.net.frames import Kind, Lane, encode_frame
+from pyraft.disk.files import PLENTY
+from pyraft.host.net.frames import Lane
 from pyraft.host.net.incoming import Offered
-from pyraft.host.net.limits import Limits
 from pyraft.host.net.rate import Rate
 from pyraft.host.net.snapshot_frames import (
     PIECE_BYTES,
@@ -44,9 +44,10 @@ from pyraft.host.net.snapshot_frames import (
     encode_piece,
     encode_want,
 )
-from pyraft.host.snapshots.files import PLENTY
 from pyraft.host.snapshots.manifest import BLOCK_BYTES, Manifest
 from pyraft.host.snapshots.store import SnapshotStore
+from pyraft.net.framing import Kind, encode_frame
+from pyraft.net.limits import Limits
 from raftpb import Snapshot, StepError, encode_message
 
 SIZE = 5 * BLOCK_BYTES + 1000

@@ -16,10 +16,10 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from transport_hosts import Host, heartbeat, run, running, stranger, until
 
-from pyraft.host.net.connection import Connection
-from pyraft.host.net.limits import Limits
-from pyraft.host.net.nodes import Refusal
-from pyraft.host.net.tls import TlsFiles
+from pyraft.net.connection import Connection
+from pyraft.net.limits import Limits
+from pyraft.net.refusal import Refusal
+from pyraft.net.tls import TlsFiles
 
 
 @pytest.fixture(scope="module")

@@ -25,19 +25,11 @@ from transport_hosts import (
     until,
 )
 
-from pyraft.host.identity import normalize_address
-from pyraft.host.net.frames import (
-    FrameError,
-    Kind,
-    Lane,
-    decode_hello,
-    decode_messages,
-    encode_hello,
-    encode_messages,
-    pack_message,
-)
+from pyraft.disk.identity import normalize_address
+from pyraft.host.net.frames import Lane, decode_hello, decode_messages, encode_hello, encode_messages, pack_message
 from pyraft.host.net.incoming import Incoming
-from pyraft.host.net.limits import Limits
+from pyraft.net.framing import FrameError, Kind
+from pyraft.net.limits import Limits
 from raftpb import Message, MessageType, StepError, decode_message, encode_message
 
 

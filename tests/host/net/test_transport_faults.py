@@ -28,9 +28,11 @@ from transport_hosts import (
     until,
 )
 
-from pyraft.host.net.frames import Kind, Lane, encode_frame, encode_hello
-from pyraft.host.net.limits import Limits
-from pyraft.host.net.nodes import Node, Refusal
+from pyraft.host.net.frames import Lane, encode_hello
+from pyraft.host.net.nodes import Node
+from pyraft.net.framing import Kind, encode_frame
+from pyraft.net.limits import Limits
+from pyraft.net.refusal import Refusal
 from pyraft.processes import free_ports
 from raftpb import StepError, encode_message
 

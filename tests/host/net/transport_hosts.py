@@ -10,24 +10,17 @@ from functools import partial
 
 import waiting
 
-from pyraft.host.identity import Identity
+from pyraft.disk.identity import Identity
 from pyraft.host.membership import Members
-from pyraft.host.net.frames import (
-    Kind,
-    Lane,
-    decode_hello,
-    decode_refusal,
-    encode_frame,
-    encode_hello,
-    encode_messages,
-    pack_message,
-)
-from pyraft.host.net.limits import Limits
-from pyraft.host.net.nodes import Hello, Node, NodeTable, Refusal
+from pyraft.host.net.frames import Lane, decode_hello, decode_refusal, encode_hello, encode_messages, pack_message
+from pyraft.host.net.nodes import Hello, Node, NodeTable
 from pyraft.host.net.snapshot_frames import Ask, Offer
-from pyraft.host.net.tls import TlsFiles
 from pyraft.host.net.transport import Transport
 from pyraft.host.snapshots.store import SnapshotReader, SnapshotStore
+from pyraft.net.framing import Kind, encode_frame
+from pyraft.net.limits import Limits
+from pyraft.net.refusal import Refusal
+from pyraft.net.tls import TlsFiles
 from raftpb import ConfState, Entry, Message, MessageType, Snapshot, SnapshotMetadata, encode_message
 
 ANYWHERE = "127.0.0.1:0"

@@ -9,9 +9,9 @@ from virtual_cluster import Cluster, simulate
 from virtual_time import run
 
 from pyraft import Config, Duties, LogWrite, MemoryStorage, RawNode, ReadyLoop
+from pyraft.disk.interface import Record, Write
 from pyraft.host.base.turns import Turns
 from pyraft.host.errors import LogError
-from pyraft.host.log.interface import Record, Write
 from pyraft.host.log.writer import Done
 from pyraft.host.replica.group_log import COMMIT_TICKS, GroupLog
 from raftpb import Entry, EntryType, HardState

@@ -14,10 +14,11 @@ from virtual_time import VirtualLoop, run
 
 from pyraft import NodeLike, ReadDroppedError, ReadDropReason, Role
 from pyraft.host.base.latencies import Latencies
-from pyraft.host.errors import NotLeaderError, NotServedError
+from pyraft.host.errors import NotLeaderError
 from pyraft.host.options import GroupOptions
 from pyraft.host.replica.leading.lease_clock import LeaseClock
 from pyraft.host.replica.requests.reads import Reads
+from pyraft.util.errors import NotServedError
 from raftpb import Entry, EntryType, Message, MessageType
 
 

@@ -13,7 +13,7 @@ from virtual_cluster import Cluster, simulate
 from virtual_hosts import Hosts, play
 
 from pyraft.host import Client, GroupOptions, NotServedError, serve_clients
-from pyraft.host.base.system import System
+from pyraft.util.system import System
 from raftpb import MessageType
 
 

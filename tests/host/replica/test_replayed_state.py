@@ -9,9 +9,9 @@ import pytest
 from host_cluster import Notebook
 from virtual_hosts import address, play
 
+from pyraft.disk.files import DiskFiles
 from pyraft.host import GroupOptions, Host, HostError, HostOptions, Request
 from pyraft.host.recovery import recover
-from pyraft.host.snapshots.files import DiskFiles
 from pyraft.host.snapshots.marks import Marks, Reached
 
 CHANGED = "now give another state or other replies"
@@ -232,7 +232,7 @@ def test_edited_async_code_stops_the_node():
 
 def test_later_records_cost_no_sync(tmp_path, monkeypatch):
     marks, syncs = Marks(DiskFiles(tmp_path)), []
-    monkeypatch.setattr("pyraft.host.log.directory.sync_directory", syncs.append)
+    monkeypatch.setattr("pyraft.disk.directory.sync_directory", syncs.append)
     marks.leave(7, Reached(5, 2, 0, "aa", ""))
     assert syncs
     syncs.clear()

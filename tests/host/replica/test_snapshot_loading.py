@@ -15,21 +15,21 @@ from real_hosts import Cluster, cluster, run
 from waiting import until
 
 from pyraft import MemoryStorage
+from pyraft.disk.interface import GroupRecord, Write
 from pyraft.host import GroupError, GroupOptions, Host, HostOptions
 from pyraft.host.base.scope import Scope
 from pyraft.host.base.sessions import Sessions
-from pyraft.host.base.workers import Workers
-from pyraft.host.log.interface import GroupRecord, Write
 from pyraft.host.log.memory import MemoryLog
 from pyraft.host.log.writer import LogWriter
 from pyraft.host.membership import Members
 from pyraft.host.net.asking import NoSnapshotError
-from pyraft.host.net.limits import Limits
 from pyraft.host.replica.machine.state import ReplicaState
 from pyraft.host.replica.snapshots.loading import load
 from pyraft.host.runtime.repair import Opening
 from pyraft.host.snapshots.inline import with_files
 from pyraft.host.snapshots.store import SnapshotStore
+from pyraft.net.limits import Limits
+from pyraft.util.workers import Workers
 from raftpb import ConfState, Entry, HardState, Snapshot, SnapshotMetadata
 
 GROUP = 7

@@ -16,9 +16,9 @@ from real_hosts import TICK, Cluster, cluster, run
 from waiting import until
 
 from examples.raftexample.settings import parse
+from pyraft.disk import policy
 from pyraft.host import Group, GroupOptions, Host, HostOptions, Request
 from pyraft.host.options import Unset
-from pyraft.host.snapshots import policy
 
 ROCKSDB = pytest.param("rocksdb", marks=pytest.mark.skipif(not find_spec("rocksdict"), reason="needs rocksdict"))
 STATE = 100_000

@@ -14,12 +14,11 @@ from virtual_cluster import Cluster, simulate
 from virtual_time import run
 
 from pyraft import MemoryStorage, ProgressState
+from pyraft.disk.interface import Write
 from pyraft.host.base.lifecycle import Lifecycle
 from pyraft.host.base.requests import Batch, Item, Registration
 from pyraft.host.base.sessions import Refusal, Sessions
-from pyraft.host.base.workers import Workers
 from pyraft.host.errors import LogError
-from pyraft.host.log.interface import Write
 from pyraft.host.log.tail import Memory, TailStorage
 from pyraft.host.membership import Members
 from pyraft.host.options import GroupOptions
@@ -31,6 +30,7 @@ from pyraft.host.replica.snapshots.making import Snapshots
 from pyraft.host.snapshots.manifest import BLOCK_BYTES, Reference
 from pyraft.host.snapshots.saved import SavedState, decode_saved, encode_host, encode_saved
 from pyraft.host.snapshots.store import SnapshotStore, SnapshotWriter
+from pyraft.util.workers import Workers
 from raftpb import ConfState, Entry, HardState, Message, MessageType, Snapshot, SnapshotMetadata
 
 GROUP = 7

@@ -10,8 +10,8 @@ import pytest
 from host_cluster import Notebook
 from real_hosts import run
 
+from pyraft.disk.identity import cluster_id, group_number
 from pyraft.host import GroupOptions, Host, HostOptions, NotServedError
-from pyraft.host.identity import cluster_id, group_number
 from pyraft.host.support import open_store
 
 ALONE = HostOptions(cluster="c", node=1, data_dir=None, founders={1: "127.0.0.1:0"}, tick_seconds=0.01)

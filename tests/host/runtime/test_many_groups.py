@@ -9,8 +9,8 @@ import pytest
 from virtual_hosts import Hosts, address, play
 from waiting import until
 
+from pyraft.disk.interface import NodesRecord
 from pyraft.host import GroupOptions, NotServedError
-from pyraft.host.log.interface import NodesRecord
 from pyraft.host.replica.leading.promises import record_promise
 from pyraft.host.replica.leading.transfers import Transfers
 from pyraft.host.runtime import clock

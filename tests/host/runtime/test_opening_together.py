@@ -9,6 +9,8 @@ from host_cluster import Notebook
 from virtual_hosts import client_address, play
 from waiting import until
 
+from pyraft.disk.files import MemoryFiles
+from pyraft.disk.identity import cluster_id, group_number
 from pyraft.host import (
     Client,
     Group,
@@ -20,9 +22,7 @@ from pyraft.host import (
     LogError,
     SnapshotStore,
 )
-from pyraft.host.identity import cluster_id, group_number
 from pyraft.host.log.memory import MemoryLog
-from pyraft.host.snapshots.files import MemoryFiles
 
 NAMES = [f"g{number}" for number in range(8)]
 OPTIONS = HostOptions(cluster="c", node=1, data_dir=None, founders={1: "127.0.0.1:0"}, tick_seconds=0.01)

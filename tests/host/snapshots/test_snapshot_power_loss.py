@@ -11,12 +11,12 @@ from needs import needs_recorder
 from power_cuts import FAULTS, PowerCuts, acknowledge
 from small_snapshots import FILES, GROUP, archive, assert_whole, begin, finish, in_memory, make
 
+from pyraft.disk.directory import DataDirectoryError, kind_of
+from pyraft.disk.files import DiskFiles
+from pyraft.disk.identity import group_number
 from pyraft.host.backup import ArchiveError, SetWriter, restore, save_archive, verify, verify_all
-from pyraft.host.identity import group_number
-from pyraft.host.log.directory import DataDirectoryError, kind_of
 from pyraft.host.log.first_start import leave_kind_open, take_kind
 from pyraft.host.log.kinds import choose_kind, find_kind
-from pyraft.host.snapshots.files import DiskFiles
 from pyraft.host.snapshots.manifest import Blocks
 from pyraft.host.snapshots.store import snapshots_in
 

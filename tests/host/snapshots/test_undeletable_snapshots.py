@@ -4,8 +4,8 @@ import errno
 
 import pytest
 
+from pyraft.disk.files import DiskFiles
 from pyraft.host.membership import Members
-from pyraft.host.snapshots.files import DiskFiles
 from pyraft.host.snapshots.manifest import Manifest
 from pyraft.host.snapshots.store import SnapshotStore
 from raftpb import ConfState, SnapshotMetadata

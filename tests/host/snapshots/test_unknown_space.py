@@ -9,8 +9,8 @@ import pytest
 from host_cluster import Notebook
 
 from pyraft import Ready
+from pyraft.disk.files import DiskFiles
 from pyraft.host import Host, HostOptions, Request, SqliteStateMachine
-from pyraft.host.snapshots.files import DiskFiles
 from pyraft.host.support import disk_space
 from pyraft.io import SqliteStorage
 from pyraft.io.snapshot_files import INLINE_BYTES

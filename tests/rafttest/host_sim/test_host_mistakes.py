@@ -12,8 +12,8 @@ from unittest.mock import patch
 import pytest
 from mistake_tables import altered, assert_found, finds, instead_of, nothing
 
+from pyraft.disk.interface import Write
 from pyraft.host import Client, ClientServer, Group, Host, Members, NotServedError
-from pyraft.host.log.interface import Write
 from pyraft.host.replica.leadership import Leadership
 from pyraft.host.replica.machine.machine_owner import MachineOwner
 from rafttest.host_sim import Ledger, draw, run

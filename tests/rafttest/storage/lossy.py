@@ -9,7 +9,7 @@ from wrong_storages import SavedMemory
 
 from examples.one_file_log import OneFileLog, decode, encode
 from pyraft import Ready, StorageError
-from pyraft.host.log.interface import GroupRecord, NodesRecord, Write
+from pyraft.disk.interface import GroupRecord, NodesRecord, Write
 from raftpb import ConfState, Entry, EntryType, HardState, Snapshot, SnapshotMetadata
 
 LOW = 2**32 - 1

@@ -11,7 +11,7 @@ from typing import Any
 
 from examples.one_file_log import OneFileLog, to_line
 from pyraft import WritableStorage
-from pyraft.host.log.interface import Record, Write
+from pyraft.disk.interface import Record, Write
 from raftpb import Entry
 
 

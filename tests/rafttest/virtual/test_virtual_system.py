@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
+from pyraft.disk.interface import GroupRecord, NodesRecord
 from pyraft.host import MemoryLog
-from pyraft.host.log.interface import GroupRecord, NodesRecord
 from rafttest.virtual.disk import VirtualDisk
 from rafttest.virtual.files import FilesOfProcess, ProcessEndedError, VirtualFiles
 from rafttest.virtual.loop import VirtualLoop

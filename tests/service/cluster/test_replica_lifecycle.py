@@ -10,8 +10,8 @@ from itertools import count
 import pytest
 from shops import Shop
 
+from pyraft.disk.interface import Admission
 from pyraft.host import GroupOptions
-from pyraft.host.log.interface import Admission
 from pyraft.service import NotServedError, RemovedError, Service, Table
 from pyraft.service.statemachine.protocol_versions import LEVELS
 from rafttest.service import run

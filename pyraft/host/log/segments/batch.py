@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
+from pyraft.disk.transaction import LogSummary
 from pyraft.host.log import records
 from pyraft.host.log.pending import PendingRows
 from pyraft.host.log.segments import frames
 from pyraft.host.log.segments.frames import Item
 from pyraft.host.log.segments.locations import Locations
-from pyraft.host.log.transaction import LogSummary
 from raftpb import Entry, Snapshot
 
 
 class SegmentBatch(PendingRows):
-    """Buffers a transaction's entries and snapshots (`pyraft.host.log.transaction`).
+    """Buffers a transaction's entries and snapshots (`pyraft.disk.transaction`).
 
     Deletions need no record of their own: the log's index bounds, which are written too, imply them.
     """

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from pyraft.host.base.checksum import crc32
-from pyraft.host.log.directory import damaged
+from pyraft.disk.directory import damaged
 from pyraft.host.log.segments import frames
 from pyraft.host.log.segments.files import Segment
 from pyraft.host.log.segments.frames import Frame, Item, decode_frame
 from pyraft.host.log.segments.locations import Location, Locations
+from pyraft.util.checksum import crc32
 
 _READ_BYTES = 256 << 10
 

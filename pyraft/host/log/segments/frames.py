@@ -20,8 +20,8 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from pyraft.host.base.checksum import crc32
-from pyraft.host.log.directory import damaged
+from pyraft.disk.directory import damaged
+from pyraft.util.checksum import crc32
 from raftpb import Entry, EntryType
 from raftpb.errors import with_cause
 

@@ -9,15 +9,15 @@ from operator import attrgetter
 from threading import Lock
 
 from pyraft import CompactedError, WritableStorage
-from pyraft.host.base.checksum import crc32
+from pyraft.disk.directory import damaged
+from pyraft.disk.transaction import LogSummary
 from pyraft.host.log import records
-from pyraft.host.log.directory import damaged
 from pyraft.host.log.segments import frames
 from pyraft.host.log.segments.files import Segment
 from pyraft.host.log.segments.locations import Location
 from pyraft.host.log.segments.reading import FoundInSegments
 from pyraft.host.log.tail import Memory, TailStorage
-from pyraft.host.log.transaction import LogSummary
+from pyraft.util.checksum import crc32
 from raftpb import Entry, HardState, Snapshot
 
 

@@ -19,16 +19,16 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from pyraft.host.base.checksum import crc32
-from pyraft.host.identity import Identity
+from pyraft.disk.directory import DataDirectoryError, damaged
+from pyraft.disk.identity import Identity
+from pyraft.disk.interface import GroupRecord
+from pyraft.disk.transaction import Contents, LogSummary
 from pyraft.host.log import records
-from pyraft.host.log.directory import DataDirectoryError, damaged
-from pyraft.host.log.interface import GroupRecord
 from pyraft.host.log.segments import frames
 from pyraft.host.log.segments.files import Segment, numbers_in, open_file, path_of, read
 from pyraft.host.log.segments.frames import Frame, decode_frame
 from pyraft.host.log.segments.locations import Location, Locations
-from pyraft.host.log.transaction import Contents, LogSummary
+from pyraft.util.checksum import crc32
 from raftpb import DecodeError
 
 _NOBODY: Final = Identity(cluster="", cluster_id="", node=1, directory=1, incarnation=0)

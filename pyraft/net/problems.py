@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from pyraft.host.net.nodes import PeerRefusedError
+from pyraft.net.refusal import PeerRefusedError
 from raftpb.errors import reduce_error
 
 

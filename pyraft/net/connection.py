@@ -12,12 +12,12 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final, cast
 
-from pyraft.host.base import forks
-from pyraft.host.base.workers import outlive
-from pyraft.host.net.frames import FrameError, Kind, encode_frame, split_frame
-from pyraft.host.net.limits import Limits
-from pyraft.host.net.streams import as_os_error, peer_names
-from pyraft.host.net.tcp import abort, cancel_later, unsent_below_tls
+from pyraft.net.framing import FrameError, Kind, encode_frame, split_frame
+from pyraft.net.limits import Limits
+from pyraft.net.streams import as_os_error, peer_names
+from pyraft.net.tcp import abort, cancel_later, unsent_below_tls
+from pyraft.util import forks
+from pyraft.util.workers import outlive
 
 WRITE_BUFFER_BYTES: Final = 256 * 1024
 """Writing pauses while more than this many bytes are unsent."""

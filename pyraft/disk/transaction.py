@@ -16,11 +16,11 @@ from dataclasses import dataclass, field, replace
 from typing import Protocol
 
 from pyraft import MemoryStorage, Storage, WritableStorage
-from pyraft.host.base import forks
-from pyraft.host.base.arguments import as_int
-from pyraft.host.identity import MAX_ID, Identity
-from pyraft.host.log.directory import raise_as_system_error, system_errors
-from pyraft.host.log.interface import Admission, GroupRecord, Record, Write
+from pyraft.disk.directory import raise_as_system_error, system_errors
+from pyraft.disk.identity import MAX_ID, Identity
+from pyraft.disk.interface import Admission, GroupRecord, Record, Write
+from pyraft.util import forks
+from pyraft.util.arguments import as_int
 from raftpb import Entry, HardState, Snapshot, SnapshotMetadata
 
 

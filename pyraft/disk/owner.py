@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import replace
 from pathlib import Path
 
-from pyraft.host.identity import Identity, drawn_id
-from pyraft.host.log.directory import DataDirectoryError
-from pyraft.host.log.transaction import Contents
+from pyraft.disk.directory import DataDirectoryError
+from pyraft.disk.identity import Identity, drawn_id
+from pyraft.disk.transaction import Contents
 
 
 def check_owner(path: Path, contents: Contents, asked: Identity) -> None:

@@ -5,16 +5,16 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Sequence
 
-from pyraft.host.identity import Identity
-from pyraft.host.log.entry_table import ENTRY_TABLES
-from pyraft.host.log.interface import Record
-from pyraft.host.log.tables import FORMAT, TABLES, checksum
-from pyraft.host.log.transaction import Contents, Transaction
+from pyraft.disk.entry_table import ENTRY_TABLES
+from pyraft.disk.identity import Identity
+from pyraft.disk.interface import Record
+from pyraft.disk.tables import FORMAT, TABLES, checksum
+from pyraft.disk.transaction import Contents, Transaction
 from raftpb import Entry, Snapshot, encode_conf_state
 
 
 class SqliteRows:
-    """Implements a Transaction's `Rows` interface on the SQLite tables that `pyraft.host.log.tables` describes."""
+    """Implements a Transaction's `Rows` interface on the SQLite tables that `pyraft.disk.tables` describes."""
 
     def __init__(self, connection: sqlite3.Connection, format: int) -> None:
         self._connection = connection

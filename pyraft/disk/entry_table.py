@@ -14,7 +14,7 @@ import sqlite3
 from collections.abc import Iterator
 from typing import Final
 
-from pyraft.host.log.tables import CRC_BIAS, SPAN, checksum
+from pyraft.disk.tables import CRC_BIAS, SPAN, checksum
 from raftpb import Entry
 
 

@@ -7,7 +7,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import Final
 
-from pyraft.host.base.sqlite_paths import database_uri
+from pyraft.disk.sqlite_paths import database_uri
 
 CONVERTED: Final = "converted"
 """The name of the data directory that `raftexample convert` creates inside a format 1 directory."""

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from random import Random, SystemRandom
 from typing import Any
 
-from pyraft.host.base import forks
+from pyraft.util import forks
 
 
 class _Socket(socket.socket):

@@ -14,8 +14,8 @@ from contextlib import suppress
 from ipaddress import ip_address
 from typing import Final
 
-from pyraft.host.base.arguments import check_type
-from pyraft.host.base.workers import THREAD_ADVICE, outlive
+from pyraft.util.arguments import check_type
+from pyraft.util.workers import THREAD_ADVICE, outlive
 
 Target = tuple[socket.AddressFamily, tuple[str | int, ...]]
 """An address family and a socket address."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, fields
 from typing import Final
 
-from pyraft.host.base.arguments import convert_to_declared_types
+from pyraft.util.arguments import convert_to_declared_types
 
 _MAY_BE_ZERO: Final = (
     *("snapshot_bytes_per_second_out", "snapshot_bytes_per_second_in", "snapshot_bytes_per_second_made", "lookups"),

@@ -9,18 +9,17 @@ import ssl
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
-from pyraft.host.base import forks, open_files
-from pyraft.host.base.system import System
-from pyraft.host.base.workers import outlive
-from pyraft.host.net.handshake_queue import HandshakeQueue
-from pyraft.host.net.limits import Limits
-from pyraft.host.net.open_ports import is_loopback
-from pyraft.host.net.problems import describe, report_crash
-from pyraft.host.net.quiet_log import QuietLog
-from pyraft.host.net.resolver import Resolver, Target, split_address
-from pyraft.host.net.streams import ProtocolFactory, StreamServer
-from pyraft.host.net.tls import TlsFiles, explain
-from pyraft.util import native
+from pyraft.net.handshake_queue import HandshakeQueue
+from pyraft.net.limits import Limits
+from pyraft.net.open_ports import is_loopback
+from pyraft.net.problems import describe, report_crash
+from pyraft.net.quiet_log import QuietLog
+from pyraft.net.resolver import Resolver, Target, split_address
+from pyraft.net.streams import ProtocolFactory, StreamServer
+from pyraft.net.tls import TlsFiles, explain
+from pyraft.util import forks, native, open_files
+from pyraft.util.system import System
+from pyraft.util.workers import outlive
 
 _BACKLOG: Final = 128
 _ACCEPT_AGAIN_SECONDS: Final = 0.5

@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final, Protocol
 
-from pyraft.host.log.directory import make_directory, sync_directory
+from pyraft.disk.directory import make_directory, sync_directory
 from pyraft.user_input import StrPath, as_path
 from pyraft.util import native
 from pyraft.util.paths import anchored

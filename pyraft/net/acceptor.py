@@ -9,13 +9,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine
 
-from pyraft.host.net.connection import Connection
-from pyraft.host.net.frames import HELLO_BYTES
-from pyraft.host.net.limits import Limits
-from pyraft.host.net.problems import report_crash
-from pyraft.host.net.quiet_log import QuietLog
-from pyraft.host.net.resolver import split_address
-from pyraft.host.net.streams import Streams, StreamServer
+from pyraft.net.connection import Connection
+from pyraft.net.framing import HELLO_BYTES
+from pyraft.net.limits import Limits
+from pyraft.net.problems import report_crash
+from pyraft.net.quiet_log import QuietLog
+from pyraft.net.resolver import split_address
+from pyraft.net.streams import Streams, StreamServer
 
 
 class Acceptor:

@@ -3,7 +3,7 @@
     identity     one row: the node's identity, the number of groups, the number of the last transaction
     group_records, logs      a row for each group; a destroyed group has none in `logs`
     entries, snapshots       the contents of the groups' logs
-    entry_spans  which rows of `entries` belong to which group (`pyraft.host.log.entry_table`); not in format 2
+    entry_spans  which rows of `entries` belong to which group (`pyraft.disk.entry_table`); not in format 2
     nodes        one row, or none: the text of the last NodesRecord
 
 Every row has a checksum of its table name and values, because SQLite's own check detects a broken b-tree but not a
@@ -21,13 +21,13 @@ from pathlib import Path
 from typing import Final
 
 from pyraft import MemoryStorage
-from pyraft.host.base.checksum import crc32
-from pyraft.host.identity import Identity
-from pyraft.host.log import format_1
-from pyraft.host.log.directory import DataDirectoryError, as_sqlite_says, damaged, in_use, unusable
-from pyraft.host.log.interface import GroupRecord
-from pyraft.host.log.transaction import Contents, LogSummary, restored
+from pyraft.disk import format_1
+from pyraft.disk.directory import DataDirectoryError, as_sqlite_says, damaged, in_use, unusable
+from pyraft.disk.identity import Identity
+from pyraft.disk.interface import GroupRecord
+from pyraft.disk.transaction import Contents, LogSummary, restored
 from pyraft.util import native
+from pyraft.util.checksum import crc32
 from raftpb import DecodeError, Entry, EntryType, Snapshot, SnapshotMetadata, decode_conf_state
 
 FORMAT: Final = 3

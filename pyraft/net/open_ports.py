@@ -15,7 +15,7 @@ from threading import Lock
 from typing import Final
 from weakref import WeakSet
 
-from pyraft.host.base.system import System
+from pyraft.util.system import System
 
 NODE: Final = "node"
 CLIENT: Final = "client"

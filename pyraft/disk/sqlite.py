@@ -1,10 +1,10 @@
 """SqliteLog: the logs of all groups of a node in one SQLite file, `raft.db` in its data directory.
 
-    pyraft.host.log.directory      locking the directory, and detecting lost transactions
-    pyraft.host.log.tables         the schema, and how rows are read and verified
-    pyraft.host.log.sqlite_rows    how rows are written
-    pyraft.host.log.entry_table    how the row of an entry is found
-    pyraft.host.log.transaction    which writes are valid
+    pyraft.disk.directory      locking the directory, and detecting lost transactions
+    pyraft.disk.tables         the schema, and how rows are read and verified
+    pyraft.disk.sqlite_rows    how rows are written
+    pyraft.disk.entry_table    how the row of an entry is found
+    pyraft.disk.transaction    which writes are valid
 
 A single connection commits and checkpoints in one thread. That avoids SQLite's race between the two (see
 `pyraft.host.durable`), which needs a second connection.
@@ -27,17 +27,16 @@ from pathlib import Path
 from typing import Final
 
 from pyraft import MemoryStorage
-from pyraft.host.base import forks
-from pyraft.host.base.sqlite_paths import database_uri
-from pyraft.host.identity import Identity
-from pyraft.host.log.directory import DataDirectory, DataDirectoryError, LogPlace, damaged, rewrite_file, system_errors
-from pyraft.host.log.owner import check_owner, started
-from pyraft.host.log.sqlite_rows import SqliteRows, create_tables
-from pyraft.host.log.tables import Found, Reader, cannot_open
-from pyraft.host.log.transaction import CheckedStore, Contents, Transaction, View
-from pyraft.host.log.watch import HasFiles
+from pyraft.disk.directory import DataDirectory, DataDirectoryError, LogPlace, damaged, rewrite_file, system_errors
+from pyraft.disk.identity import Identity
+from pyraft.disk.owner import check_owner, started
+from pyraft.disk.sqlite_paths import database_uri
+from pyraft.disk.sqlite_rows import SqliteRows, create_tables
+from pyraft.disk.tables import Found, Reader, cannot_open
+from pyraft.disk.transaction import CheckedStore, Contents, Transaction, View
+from pyraft.disk.watch import HasFiles
 from pyraft.user_input import StrPath, as_path
-from pyraft.util import native
+from pyraft.util import forks, native
 
 WAL_LIMIT_BYTES: Final = 4 << 20
 

@@ -20,14 +20,14 @@ from pathlib import Path
 from typing import Any, ClassVar, Final, Self
 
 from pyraft.command import what_is_missing
-from pyraft.host.base.arguments import check_id
-from pyraft.host.identity import MAX_ID
-from pyraft.host.net.tls import TlsFiles
+from pyraft.disk.identity import MAX_ID
+from pyraft.net.tls import TlsFiles
 from pyraft.pem_files import load_pem, split_pem
 from pyraft.user_input import StrPath, as_path, printable, typed_list, typed_path, typed_text
+from pyraft.util.arguments import check_id
 from pyraft.util.secret_files import read_secret
 
-logger = logging.getLogger(__name__)
+logger = logging.getLogger("pyraft.host.net.secret")
 
 _Pem = tuple[bytes, bytes, bytes]
 
@@ -296,7 +296,7 @@ def _issue(keys: tuple[bytes, ...], name: str) -> _Pem:
 
 def _authority(key: bytes) -> Any:
     try:
-        return importlib.import_module("pyraft.host.net.authority").Authority(key)
+        return importlib.import_module("pyraft.net.authority").Authority(key)
     except ModuleNotFoundError as error:
         raise ModuleNotFoundError(f"a secret {what_is_missing(error, 'service')}", name=error.name) from None
 

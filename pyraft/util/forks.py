@@ -18,8 +18,8 @@ from pathlib import Path
 from typing import Final, NamedTuple
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
-from pyraft.host.errors import NotServedError
 from pyraft.util import native
+from pyraft.util.errors import NotServedError
 
 INHERITED: Final = (
     "it belongs to the process from which this one was forked; open it after the fork, or start this process with the "

@@ -1,0 +1,1 @@
+"""Internal: a locked directory, a log in SQLite, and when to make a snapshot."""

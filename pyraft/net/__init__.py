@@ -1,0 +1,1 @@
+"""Internal: framed connections over TCP and TLS."""
