@@ -7,7 +7,7 @@
     pyraft.disk.transaction    which writes are valid
 
 A single connection commits and checkpoints in one thread. That avoids SQLite's race between the two (see
-`pyraft.host.durable`), which needs a second connection.
+`pyraft.host.machines.sqlite`), which needs a second connection.
 
 A commit appends the changed pages to SQLite's write-ahead log (WAL) and syncs it. At WAL_LIMIT_BYTES, the WAL is
 checkpointed into `raft.db` and overwritten from its start, since a file that does not grow syncs faster.

@@ -17,9 +17,9 @@ from pyraft.disk.directory import MEMBER_IS_LOST, DataDirectory, unusable
 from pyraft.disk.files import DiskFiles
 from pyraft.disk.tables import cannot_open
 from pyraft.host import DataDirectoryError, GroupError, SnapshotDamagedError, recovery, survivors
-from pyraft.host.durable_state.directory import StateDirectory
-from pyraft.host.durable_state.sqlite_connection import StateConnection
 from pyraft.host.log.kinds import find_kind
+from pyraft.host.machines.directory import StateDirectory
+from pyraft.host.machines.sqlite_connection import StateConnection
 
 PASSING = [errno.EMFILE, errno.ENOMEM, errno.EIO]
 LOSES_WRITES = re.compile("is lost|damaged|backup|remove this member|another survivor")

@@ -1,6 +1,6 @@
 """The client port, through which remote programs use groups, with many requests over each connection.
 
-`pyraft.host.connected_client` serves each connection, and `pyraft.host.client` is the client side.
+`pyraft.host.clients.connection` serves each connection, and `pyraft.host.clients.client` is the client side.
 docs/contributing/wire.md has the format.
 """
 
@@ -15,8 +15,8 @@ from functools import partial
 from types import TracebackType
 from typing import Final
 
-from pyraft.host.client_port import ClientPort
-from pyraft.host.connected_client import Check, ConnectedClient, Hold, Query, Served
+from pyraft.host.clients.connection import Check, ConnectedClient, Hold, Query, Served
+from pyraft.host.clients.port import ClientPort
 from pyraft.host.group import Group
 from pyraft.host.net.client_frames import MAX_ANSWER_BYTES, Ask, ClientKind, Code, decode_client_hello, encode_leader
 from pyraft.host.net.handshake import name_stranger

@@ -18,7 +18,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from pyraft.host.durable_state.sqlite_index import close_index, open_index
+from pyraft.host.machines.sqlite_index import close_index, open_index
 from pyraft.util import native
 
 

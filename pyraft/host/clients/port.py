@@ -7,7 +7,7 @@ import logging
 import time
 from typing import Final
 
-from pyraft.host.connected_client import ConnectedClient, PortUsage
+from pyraft.host.clients.connection import ConnectedClient, PortUsage
 from pyraft.host.net.frames import encode_refusal
 from pyraft.host.options import ClientLimits
 from pyraft.net.connection import Connection

@@ -75,7 +75,7 @@ class Served(NamedTuple):
 
 
 class Port(Protocol):
-    """The interface of a client port (`pyraft.host.client_port`) that ConnectedClient uses."""
+    """The interface of a client port (`pyraft.host.clients.port`) that ConnectedClient uses."""
 
     limits: ClientLimits
     log: QuietLog

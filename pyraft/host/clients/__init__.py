@@ -1,0 +1,1 @@
+"""Internal: requests from processes that are no nodes. `Client` sends them, and `serve_clients` serves them."""
