@@ -14,7 +14,7 @@ from typing import Final
 from pyraft.command import run_command, what_is_missing
 from pyraft.user_input import InputError
 
-_COMMANDS: Final = ("replay", "compare", "sim", "sim-host", "sim-loop", "lease-search", "mixed", "storage", "view")
+_COMMANDS: Final = ("replay", "compare", "sim", "sim-host", "sim-loop", "storage", "view")
 
 
 def _parser(first: str) -> argparse.ArgumentParser:

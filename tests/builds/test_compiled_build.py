@@ -25,7 +25,7 @@ DIFFERENCES_OF_THE_CORE = {
     "core/test_deserialized_values.py": "compiled classes refuse fields of a wrong type, and subclasses",
     "core/test_misuse.py": "compiled, a bool that is passed for a number is that number",
     "host/log/test_disk.py": "compiled, a value with a number beyond 2^63 - 1 cannot be made",
-    "rafttest/sim/leases/test_lease_search.py": "compiled, the core cannot be patched",
+    "tests/simulators/leases/test_lease_search.py": "compiled, the core cannot be patched",
     "builds/test_build.py": "interpreted, attributes have no docstrings at run time",
 }
 """The files in which a test depends on the build. The list may only shrink."""

@@ -10,9 +10,9 @@ from rafttest import streams
 from rafttest.host_sim.checker import invariants as hosts
 from rafttest.host_sim.slow import run as slow
 from rafttest.sim.core.checker import invariants as core
-from rafttest.sim.deployment import invariants as replicas
-from rafttest.sim.service import invariants as parts
 from rafttest.storage import laws as storage
+from tests.simulators.deployment import invariants as replicas
+from tests.simulators.service import invariants as parts
 
 
 def _list(laws: Mapping[str, str]) -> str:

@@ -12,8 +12,8 @@ import pytest
 from rafttest.host_sim import draw, run
 from rafttest.host_sim.application import Ledger
 from rafttest.host_sim.run import RunObserver, run_slow
-from rafttest.sim.deployment import run as replicas
-from rafttest.sim.service import run as parts
+from tests.simulators.deployment import run as replicas
+from tests.simulators.service import run as parts
 
 pytestmark = pytest.mark.slow
 

@@ -20,14 +20,14 @@ from raftpb.message import ConfState, Entry, HardState, Snapshot, SnapshotMetada
 from rafttest.__main__ import main
 from rafttest.cli import mixed
 from rafttest.etcd.compare import NoReferenceError
-from rafttest.etcd.interop import go_process
-from rafttest.etcd.interop.coverage import ENOUGH, unseen
-from rafttest.etcd.interop.go_process import RELEASES, GoNode, GoProcess, GoProcessError, build
-from rafttest.etcd.interop.group import Group
-from rafttest.etcd.interop.invariants import Checker, ViolationError
-from rafttest.etcd.interop.peer import LEADER, Answer, MixedSettings
-from rafttest.etcd.interop.python_node import PythonNode
-from rafttest.etcd.interop.run import come_to_rest, run
+from tests.simulators.mixed import go_process
+from tests.simulators.mixed.coverage import ENOUGH, unseen
+from tests.simulators.mixed.go_process import RELEASES, GoNode, GoProcess, GoProcessError, build
+from tests.simulators.mixed.group import Group
+from tests.simulators.mixed.invariants import Checker, ViolationError
+from tests.simulators.mixed.peer import LEADER, Answer, MixedSettings
+from tests.simulators.mixed.python_node import PythonNode
+from tests.simulators.mixed.run import come_to_rest, run
 
 HAS_GO = shutil.which("go") is not None and (go_process.SOURCES / "go.mod").is_file()
 needs_go = pytest.mark.skipif(not HAS_GO, reason="needs Go and the Go program of a source checkout")

@@ -15,10 +15,10 @@ from raftpb.codec import decode_message, encode_conf_change_v2, encode_message
 from raftpb.confchange import ConfChangeV2, parse_changes
 from raftpb.enums import MSG_HEARTBEAT
 from raftpb.message import ConfState, Message, Snapshot, SnapshotMetadata
-from rafttest.etcd.interop import go_process
-from rafttest.etcd.interop.go_process import RELEASES, GoNode, GoProcess, build
-from rafttest.etcd.interop.peer import CANDIDATE, FOLLOWER, LEADER, Answer, MixedSettings
-from rafttest.etcd.interop.python_node import PythonNode
+from tests.simulators.mixed import go_process
+from tests.simulators.mixed.go_process import RELEASES, GoNode, GoProcess, build
+from tests.simulators.mixed.peer import CANDIDATE, FOLLOWER, LEADER, Answer, MixedSettings
+from tests.simulators.mixed.python_node import PythonNode
 
 HAS_GO = shutil.which("go") is not None and (go_process.SOURCES / "go.mod").is_file()
 pytestmark = [

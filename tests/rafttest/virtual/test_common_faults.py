@@ -7,9 +7,9 @@ from fault_effects import watch_effects
 
 from rafttest.host_sim import options as host_options
 from rafttest.host_sim import seeded_run as hosts
-from rafttest.sim.deployment import run as replicas
-from rafttest.sim.service import run as parts
 from rafttest.virtual.fault_loop import COMMON_FAULTS
+from tests.simulators.deployment import run as replicas
+from tests.simulators.service import run as parts
 
 COMMON = set(COMMON_FAULTS)
 COMMON_OF_HOSTS = (COMMON - {"slow-link"}) | {"latency"}

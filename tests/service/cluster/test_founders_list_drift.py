@@ -9,7 +9,7 @@ from shops import Shop
 from test_replica_lifecycle import APP, QUICK, address, check_waits, check_whole, founded, ready, roll, virtual
 
 from pyraft.service import AsyncClient, NotServedError
-from rafttest.sim.deployment.cluster import Replicas
+from tests.simulators.deployment.cluster import Replicas
 
 pytestmark = pytest.mark.slow
 

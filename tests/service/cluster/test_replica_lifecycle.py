@@ -15,7 +15,7 @@ from pyraft.host import GroupOptions
 from pyraft.service import NotServedError, RemovedError, Service, Table
 from pyraft.service.statemachine.protocol_versions import LEVELS
 from rafttest.service import run
-from rafttest.sim.deployment.cluster import Replicas
+from tests.simulators.deployment.cluster import Replicas
 
 APP = Service(Shop)
 QUICK = GroupOptions(election_ticks=5, request_seconds=2.0)

@@ -12,7 +12,7 @@ from pyraft.admin.state import describe
 from pyraft.admin.status import summarize
 from pyraft.host import GroupOptions
 from pyraft.service import Service, State, command
-from rafttest.sim.deployment.cluster import Replicas
+from tests.simulators.deployment.cluster import Replicas
 
 pytestmark = pytest.mark.slow
 

@@ -17,9 +17,9 @@ from pyraft.service.statemachine.protocol_versions import LEVELS
 from pyraft.service.store.state import PartsState
 from rafttest.service import cluster as virtual
 from rafttest.service import run, start_cluster
-from rafttest.sim.deployment.cluster import Replicas
 from rafttest.virtual.connection import OUTSIDE
 from rafttest.virtual.network import directions_between
+from tests.simulators.deployment.cluster import Replicas
 
 TODAY = 1_800_000_000
 YEAR = 365 * 86_400

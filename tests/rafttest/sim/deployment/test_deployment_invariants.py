@@ -18,9 +18,9 @@ from pyraft.service.server import token_floor
 from pyraft.service.server.node import Node
 from pyraft.service.statemachine.machine import Machine
 from rafttest.__main__ import main
-from rafttest.sim.deployment.invariants import LAWS, Exemption
-from rafttest.sim.deployment.options import FAULTS
-from rafttest.sim.deployment.run import ReplicasRun, simulate
+from tests.simulators.deployment.invariants import LAWS, Exemption
+from tests.simulators.deployment.options import FAULTS
+from tests.simulators.deployment.run import ReplicasRun, simulate
 
 
 def silence_counts_as_empty(patch):

@@ -14,11 +14,11 @@ import pytest
 from pyraft.host import GroupOptions
 from pyraft.service import NotServedError, Service
 from rafttest.service import run
-from rafttest.sim.deployment.checker import Checker
-from rafttest.sim.deployment.cluster import Replicas
-from rafttest.sim.deployment.invariants import Exemption
-from rafttest.sim.deployment.stale_volumes import Copies
-from rafttest.sim.deployment.workload import Load, Numbers
+from tests.simulators.deployment.checker import Checker
+from tests.simulators.deployment.cluster import Replicas
+from tests.simulators.deployment.invariants import Exemption
+from tests.simulators.deployment.stale_volumes import Copies
+from tests.simulators.deployment.workload import Load, Numbers
 
 
 async def first_write_after_a_restart(*, mounts_copy, judge_knows):

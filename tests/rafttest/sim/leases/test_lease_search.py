@@ -12,11 +12,11 @@ from pyraft.core.rules import transitions
 from pyraft.core.rules.raft import Raft
 from rafttest.__main__ import main
 from rafttest.cli.lease_search import BUDGETS, add_parser, tasks
-from rafttest.sim.leases import clock
-from rafttest.sim.leases.group import IDS, GroupState, Move, act, decoded, events
-from rafttest.sim.leases.key import key
-from rafttest.sim.leases.search import broken, search
-from rafttest.sim.leases.starts import STARTS, VARIANTS, setting_of, start
+from tests.simulators.leases import clock
+from tests.simulators.leases.group import IDS, GroupState, Move, act, decoded, events
+from tests.simulators.leases.key import key
+from tests.simulators.leases.search import broken, search
+from tests.simulators.leases.starts import STARTS, VARIANTS, setting_of, start
 
 NONE = BUDGETS["time and messages"]
 

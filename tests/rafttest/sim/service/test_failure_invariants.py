@@ -10,9 +10,9 @@ from pyraft.host.replica.skipping.rules import Rules
 from pyraft.host.replica.skipping.skipper import Skipper
 from pyraft.host.snapshots.marks import Marks
 from pyraft.service.statemachine.machine import Machine
-from rafttest.sim.service.invariants import Checker
-from rafttest.sim.service.run import PartsRun, simulate_failing
 from rafttest.virtual import disk
+from tests.simulators.service.invariants import Checker
+from tests.simulators.service.run import PartsRun, simulate_failing
 
 
 def an_entry_from_before_the_start_is_marked(patch):

@@ -26,8 +26,8 @@ from pyraft.service.store.state import PartsState
 from pyraft.service.store.watch_feeds import Feeds
 from pyraft.service.tables import contention
 from pyraft.service.tables.attempt import Attempt, HotName
-from rafttest.sim.service.invariants import LAWS, Checker
-from rafttest.sim.service.run import PartsRun, simulate, simulate_parts, simulate_reports, simulate_rivals
+from tests.simulators.service.invariants import LAWS, Checker
+from tests.simulators.service.run import PartsRun, simulate, simulate_parts, simulate_reports, simulate_rivals
 
 
 def holder_relies_on_more_than_its_lease(patch):
