@@ -1,4 +1,4 @@
-"""ReadyLoop: nodes of the same process, whose `receive` is the channel, are given their messages directly."""
+"""ReadyLoop: a channel may be the `receive` of another node in the same loop."""
 
 from __future__ import annotations
 
