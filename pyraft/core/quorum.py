@@ -2,8 +2,7 @@
 
 A majority of n voters is n // 2 + 1 of them. A joint configuration agrees when both of its halves do. Invariants: any
 two majorities of one set share a voter. An empty set agrees to everything, so a joint configuration with an empty half
-behaves like the other half alone. Elections and reads use these functions. For the commit index, the tracker computes
-the same result faster from its own data.
+behaves like the other half alone. Elections, commits and reads all use these functions.
 
 Source: thesis §3.4, §4.3; etcd quorum/majority.go, quorum/joint.go.
 """
@@ -34,17 +33,24 @@ def majority(count: u64) -> u64:
     return count // 2 + 1
 
 
+def majority_index(indexes: list[int]) -> u64:
+    """Return the highest index that a majority has reached, given one for each voter. Sorts `indexes` in place.
+
+    Returns NO_LIMIT if there are no voters.
+    """
+    count: u64 = len(indexes)
+    if count == 0:
+        return NO_LIMIT
+    indexes.sort()
+    return indexes[count - majority(count)]
+
+
 def committed_index(voters: tuple[int, ...], acked: dict[int, int]) -> u64:
     """Return the highest index that a majority of `voters` has acknowledged. A voter missing from `acked` counts as 0.
 
-    Returns NO_LIMIT if there are no voters. `voters` must not name a node twice.
+    `voters` must not name a node twice.
     """
-    count: u64 = len(voters)
-    if count == 0:
-        return NO_LIMIT
-    indexes = [acked.get(voter, 0) for voter in voters]
-    indexes.sort()
-    return indexes[count - majority(count)]
+    return majority_index([acked.get(voter, 0) for voter in voters])
 
 
 def joint_committed_index(incoming: tuple[int, ...], outgoing: tuple[int, ...], acked: dict[int, int]) -> u64:

@@ -4,7 +4,6 @@
 kept in lists sorted by id. All iteration uses those lists, so that messages never depend on the order of a dict or set.
 
 Invariants: the ids in `progress` are exactly the members of `config`; `is_learner` is set on exactly its `learners`.
-The quorum calculations match `pyraft.core.quorum`, but do not allocate in groups of the usual size.
 
 Source: thesis §3.5.3, §4.3; etcd tracker/tracker.go.
 """
@@ -15,14 +14,14 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final, final
 
-from pyraft.core.quorum import VoteResult, joint_vote_result, majority
+from pyraft.core.quorum import VoteResult, joint_vote_result, majority, majority_index
 from pyraft.core.tracker.configuration import Configuration
 from pyraft.core.tracker.inflights import Inflights
 from pyraft.core.tracker.progress import Progress
-from pyraft.core.types import NO_LIMIT, u64
+from pyraft.core.types import u64
 
 _FEW: Final = 7
-"""Up to this many peers, walking a list is faster than a dict, and comparing all pairs faster than sorting."""
+"""Up to this many peers, walking a list is faster than a dict."""
 
 
 @final
@@ -103,9 +102,9 @@ class ProgressTracker:
         """Return the highest index that a quorum has acknowledged (in both halves, if joint). NO_LIMIT without
         voters.
         """
-        index = _majority_match(self.incoming)
+        index = majority_index([voter.match for voter in self.incoming])
         if self.outgoing:
-            other = _majority_match(self.outgoing)
+            other = majority_index([voter.match for voter in self.outgoing])
             if other < index:
                 return other
         return index
@@ -143,29 +142,6 @@ class ProgressTracker:
             else:
                 rejected += 1
         return (granted, rejected)
-
-
-def _majority_match(voters: list[Progress]) -> u64:
-    """Return the highest `match` that a majority of `voters` has reached, like etcd/raft's committed index."""
-    count: u64 = len(voters)
-    if count == 0:
-        return NO_LIMIT
-    needed = majority(count)
-    if count > _FEW:
-        ascending = sorted([voter.match for voter in voters])
-        return ascending[count - needed]
-    best: u64 = 0
-    for candidate in voters:
-        match = candidate.match
-        if match <= best:
-            continue
-        reached: u64 = 0
-        for voter in voters:
-            if voter.match >= match:
-                reached += 1
-        if reached >= needed:
-            best = match
-    return best
 
 
 def _majority_reaches(voters: list[Progress], index: u64) -> bool:

@@ -185,6 +185,7 @@ class Arithmetic:
                 "5 <-- via alternative computation",
                 "5 <-- via zero-joint quorum",
                 "5 <-- via self-joint quorum",
+                "5 <-- via a leader's tracker",
                 "6",
             ],
             id="majority",
