@@ -33,7 +33,7 @@ def main(drivers: list[str]) -> None:
         long_description=core.description(),  # pyproject.toml declares it as dynamic.
         ext_modules=modules,
         packages=[],
-        cmdclass={"build_ext": core.ProfiledBuild},
+        cmdclass={"build_ext": core.BuildOrInterpret},
         script_args=["--quiet", "build_ext", "--inplace"],
     )
 

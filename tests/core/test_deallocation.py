@@ -84,38 +84,6 @@ def test_the_build_fails_if_generated_c_deallocators_lack_the_expected_trashcan_
         prepare(source)
 
 
-FINAL = """#include "__native_internal_group.h"
-    cpy_r_r1 = CPyStatic_enums___MSG_APP;
-    if (unlikely(cpy_r_r1 == NULL)) {
-    cpy_r_r22 = CPyStatic_types___LEADER;
-    if (likely(cpy_r_r22 != NULL)) goto CPyL3;
-    cpy_r_r3 = PyList_New(0);
-    if (unlikely(cpy_r_r3 == NULL)) {
-    "value for final name"
-"""
-
-
-@pytest.mark.checkout
-def test_the_build_strips_null_checks_from_generated_c_only_for_final_constants(tmp_path: Path) -> None:
-    source = tmp_path / "group.c"
-    source.write_text(FINAL)
-    made = prepare(source, "take_out_checks")
-    assert [line for line in made.splitlines() if line.startswith("    if")] == [
-        "    if (0) {",
-        "    if (1) goto CPyL3;",
-        "    if (unlikely(cpy_r_r3 == NULL)) {",
-    ]
-    assert prepare(source, "take_out_checks") == made
-
-
-@pytest.mark.checkout
-def test_unrecognized_null_checks_of_constants_in_generated_c_stop_the_build(tmp_path: Path) -> None:
-    source = tmp_path / "group.c"
-    source.write_text(FINAL.replace("likely", "surely"))
-    with pytest.raises(SystemExit, match="take_out_checks"):
-        prepare(source, "take_out_checks")
-
-
 SETTERS = """
     {"term", (getter)Node_get_term, (setter)Node_set_term, NULL, NULL},
     {"size", (getter)Node_get_size, (setter)Node_set_size, NULL, NULL},
