@@ -8,12 +8,12 @@ import logging
 import re
 import ssl
 from datetime import UTC, datetime
-from pathlib import Path
 
 import pytest
 import trustme
 from admin_cluster import http, operated, patient, pyraft  # noqa: F401
 from certificates import files, files_of_the_year
+from generated_metrics import tables
 from host_cluster import Notebook
 from prometheus_client.parser import text_string_to_metric_families
 from real_hosts import run
@@ -23,7 +23,6 @@ from pyraft.host import BlockingHost, HostOptions, TlsFiles
 from pyraft.processes import free_ports
 
 TOKEN = "0123456789abcdef"
-PAGE = Path(__file__).parents[2] / "docs" / "metrics.md"
 
 
 def test_serve_admin_refuses_an_unprotected_public_port_weak_tokens_and_bad_addresses(tmp_path):
@@ -242,9 +241,8 @@ def test_per_group_metrics_are_dropped_above_the_group_limit(tmp_path, monkeypat
             fewer = await scrape(nodes.servers[1])
             assert "pyraft_term" not in fewer
             assert fewer["pyraft_groups_led"].samples[0].value == 2
-            if PAGE.exists():
-                served = {name + "_total" * (one.type == "counter") for name, one in found.items() if "pyraft" in name}
-                assert served == set(re.findall(r"\| `(pyraft_(?!service_)\w+)", PAGE.read_text()))
+            served = {name + "_total" * (one.type == "counter") for name, one in found.items() if "pyraft" in name}
+            assert served == set(re.findall(r"\| `(pyraft_(?!service_)\w+)", tables()))
 
     run(scenario())
 

@@ -4,9 +4,6 @@ Other modules use such members, so their names have no underscore. The filters o
 a filter matches a name in every class.
 """
 
-import runpy
-from pathlib import Path
-
 import griffe
 
 HIDDEN = {
@@ -40,7 +37,18 @@ HIDDEN = {
 }
 """The members to hide, by class or module. `__init__` is listed where only the library creates the objects."""
 
-FIRST = runpy.run_path(str(Path(__file__).with_name("api_order.py")))["FIRST"]
+FIRST = {
+    "pyraft": "RawNode Config Ready Peer MemoryStorage Storage WritableStorage ReadState Status SoftState Role "
+    "SnapshotStatus",
+    "pyraft.admin": "serve_admin AdminClient",
+    "pyraft.aio": "Node start_node restart_node join_node",
+    "pyraft.host": "Host HostOptions Group GroupOptions StateMachine Client",
+    "pyraft.io": "SqliteStorage Transport",
+    "pyraft.service": "Service Settings Table Transaction connect BlockingNode State command query",
+    "raftpb": "Message Entry HardState Snapshot ConfState",
+    "rafttest": "run_trace TraceResult Outcome InteractionEnv",
+}
+"""The names with which the page of a package begins."""
 
 
 class PutMainClassesFirst(griffe.Extension):

@@ -163,13 +163,11 @@ def store_command(name, words):
 
 
 BLOCKS = {
-    "docs/reference/command-lines.md": {
-        "connection": connection,
-        "pyraft": partial(library_command, "pyraft"),
-        "rafttest": partial(library_command, "rafttest"),
-        "raftexample": partial(store_command, "raftexample", import_module("examples.raftexample.__main__")._COMMANDS),
-        "shardkv": partial(
-            store_command, "shardkv", ["serve", "local", "ctl", "backup", "verify", "restore", "chaos", "load", "fill"]
-        ),
-    }
+    "connection": connection,
+    "pyraft": partial(library_command, "pyraft"),
+    "rafttest": partial(library_command, "rafttest"),
+    "raftexample": partial(store_command, "raftexample", import_module("examples.raftexample.__main__")._COMMANDS),
+    "shardkv": partial(
+        store_command, "shardkv", ["serve", "local", "ctl", "backup", "verify", "restore", "chaos", "load", "fill"]
+    ),
 }

@@ -50,4 +50,4 @@ def exceptions():
     return "\n\n".join(part for module, entries in modules.items() for part in [f"## {module}", *sorted(entries)])
 
 
-BLOCKS = {"docs/reference/exceptions.md": {"exceptions": exceptions}}
+BLOCKS = {"exceptions": exceptions}

@@ -33,4 +33,4 @@ _LAWS: dict[str, Mapping[str, str]] = {
     "streams": {name: str(check.__doc__) for name, check in streams.CHECKS.items()},
 }
 
-BLOCKS = {"docs/contributing/invariants.md": {name: partial(_list, laws) for name, laws in _LAWS.items()}}
+BLOCKS = {name: partial(_list, laws) for name, laws in _LAWS.items()}

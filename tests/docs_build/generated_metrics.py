@@ -35,4 +35,4 @@ def tables():
     return "\n\n".join(f"## {heading}\n\n{table(families)}" for heading, families in sections.items())
 
 
-BLOCKS = {"docs/metrics.md": {"metrics": tables}}
+BLOCKS = {"metrics": tables}

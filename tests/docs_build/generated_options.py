@@ -62,9 +62,7 @@ def reasons():
 
 
 BLOCKS = {
-    "docs/reference/options.md": {
-        **{cls.__name__: partial(options, cls) for cls in (Config, HostOptions, GroupOptions)},
-        "corrections": partial(options, Config, corrections=True),
-    },
-    "docs/reference/core.md": {"reasons": reasons},
+    **{cls.__name__: partial(options, cls) for cls in (Config, HostOptions, GroupOptions)},
+    "corrections": partial(options, Config, corrections=True),
+    "reasons": reasons,
 }

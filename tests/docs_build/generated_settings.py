@@ -36,4 +36,4 @@ def variables():
     return "\n\n".join([*sections, f"### `PYRAFT_SECRET` and `PYRAFT_TLS_*`\n\n{texts['tls']}"])
 
 
-BLOCKS = {"docs/reference/settings.md": {"settings": variables}}
+BLOCKS = {"settings": variables}

@@ -19,4 +19,4 @@ def _list(commands: Mapping[str, Spec[Any]]) -> str:
 
 _KINDS = {"clusters": env.COMMANDS, "configurations": confchange_env.COMMANDS, "quorums": quorum_env.COMMANDS}
 
-BLOCKS = {"docs/reference/trace-commands.md": {name: partial(_list, commands) for name, commands in _KINDS.items()}}
+BLOCKS = {name: partial(_list, commands) for name, commands in _KINDS.items()}

@@ -1,14 +1,15 @@
-"""The hooks of mkdocs.yml. They add the examples' guides, adapt links, and make the search work without a server."""
+"""The hooks of mkdocs.yml. They add text from outside docs/, adapt links, and make the search work without a server."""
 
 import json
 import logging
 import posixpath
 import re
+import sys
 from pathlib import Path
 
+from generate_docs import ROOT, filled
 from mkdocs.structure.files import File
 
-ROOT = Path(__file__).parents[2]
 LOG = logging.getLogger("mkdocs.hooks")  # A warning fails the strict build.
 CODE_OR_LINK = re.compile(r"(`+).*?\1|\[(?P<label>[^\[\]]*)\]\((?P<path>[^)\s:#]+)(?P<anchor>#[^)\s]*)?\)", re.DOTALL)
 """Matches a relative link, or code, in which nothing is a link."""
@@ -26,6 +27,11 @@ if (location.protocol === "file:") {
 """Starts the theme's only worker, the search, from a copy of its source."""
 
 
+def on_startup(**_):
+    """Let the generators import the checkout, which is not installed where the site is built."""
+    sys.path.insert(0, str(ROOT))
+
+
 def on_files(files, *, config):
     """Add each guide `examples/NAME/FILE.md` as `examples/NAME/FILE.html`."""
     for guide in sorted(ROOT.glob("examples/*/*.md")):
@@ -36,18 +42,21 @@ def on_files(files, *, config):
 
 
 def on_page_markdown(markdown, *, page, files, **_):
-    """Drop an API page's links to the source, and adapt the other links, which are written for the checkout."""
-    markdown = re.sub(r"<!-- generated: sources -->.*<!-- end: sources -->", "", markdown, flags=re.DOTALL)
-    return CODE_OR_LINK.sub(lambda match: _for_site(match, page.file, files) if match["path"] else match[0], markdown)
+    """Show the README as the first page, fill the generated blocks, and adapt the checkout's links to the site."""
+    folder = Path(page.file.abs_src_path).parent.relative_to(ROOT).as_posix()
+    if page.file.src_uri == "index.md":
+        folder, markdown = ".", (ROOT / "README.md").read_text(encoding="utf-8")
+    return CODE_OR_LINK.sub(
+        lambda match: _for_site(match, folder, page.file, files) if match["path"] else match[0], filled(markdown)
+    )
 
 
-def _for_site(link, source, files):
+def _for_site(link, folder, source, files):
     """Return a link to the target's place on the site, or its path as code if the site does not contain it."""
-    folder = Path(source.abs_src_path).parent.relative_to(ROOT).as_posix()
     target = posixpath.normpath(posixpath.join(folder, link["path"]))
     if not (ROOT / target).exists():
         LOG.warning("%s links to %s, which does not exist", source.src_uri, target)
-    if file := files.get_file_from_path(target.removeprefix("docs/")):
+    if file := files.get_file_from_path("index.md" if target == "README.md" else target.removeprefix("docs/")):
         path = posixpath.relpath(file.src_uri, posixpath.dirname(source.src_uri) or ".")
         return f"[{link['label']}]({path}{link['anchor'] or ''})"
     name = link["label"].strip("`")

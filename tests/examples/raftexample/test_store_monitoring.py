@@ -12,6 +12,7 @@ from pathlib import Path
 import aiohttp
 import pytest
 import yaml
+from generated_metrics import tables
 from prometheus_client.parser import text_string_to_metric_families
 from prometheus_client.samples import Sample
 from store_cluster import StoreCluster
@@ -26,9 +27,8 @@ from pyraft.disk.files import DiskFiles
 from pyraft.host import Host
 
 ROOT = Path(__file__).parents[3]
-PAGE = ROOT / "docs" / "metrics.md"
 DEPLOY = ROOT / "examples" / "raftexample" / "deploy"
-if not PAGE.exists():
+if not DEPLOY.exists():
     pytest.skip("needs the checkout", allow_module_level=True)
 
 
@@ -73,7 +73,7 @@ def value(samples: list[Sample], **labels: str) -> float:
 
 def documented() -> set[str]:
     """The generated names, with the prefix that the page says the store uses."""
-    sections = dict(part.split("\n", 1) for part in PAGE.read_text().split("\n## ")[1:])
+    sections = dict(part.split("\n", 1) for part in tables().split("## ")[1:])
     text = sections["A node"] + sections["Each group"] + sections["raftexample"]
     return {f"raftexample_{name}" for name in re.findall(r"^\| `(?:pyraft|raftexample)_(\w+)", text, re.MULTILINE)}
 
