@@ -13,6 +13,7 @@ _MOVED: Final = {
     "pyraft.host.net.tcp": "pyraft.net.tcp",
     "pyraft.host.net.tls": "pyraft.net.tls",
     "pyraft.host.snapshots.files": "pyraft.disk.files",
+    "pyraft.host.snapshots.policy": "pyraft.disk.policy",
 }
 
 

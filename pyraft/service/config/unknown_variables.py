@@ -16,7 +16,7 @@ logger = logging.getLogger("pyraft.service.settings")
 _PREFIX: Final = "PYRAFT_"
 _OF_OTHERS: Final = re.compile(
     r"ADDRESSES|ADMIN(_CA|_CERT|_KEY)?|STOP_EVENT"  # workers, commands, and child processes on Windows
-    r"|COMPILE|PGO|TESTS?_\w+|(OTHER|WINDOWS)_PYTHON|REPOSITORY"  # builds and tests
+    r"|COMPILE|TESTS?_\w+|(OTHER|WINDOWS)_PYTHON|REPOSITORY"  # builds and tests
     r"|(\w+_)?(SERVICE_(HOST|PORT\w*)|PORT_\d+_(TCP|UDP|SCTP)\w*)"  # Kubernetes sets them for a Service named pyraft
 )
 _LINK: Final = re.compile(r"(\w+_)?PORT=(tcp|udp|sctp)://")

@@ -86,7 +86,7 @@ def test_an_unknown_variable_is_refused_with_the_likely_name(given, text):
 
 def test_the_variables_of_other_programs_and_empty_ones_change_nothing(caplog):
     of_tools = {"ADDRESSES": LISTED, "ADMIN": "a:1", "ADMIN_CA": "ca", "CREDENTIAL_FILE": "c", "STOP_EVENT": "e"}
-    of_builds = {"COMPILE": "0", "PGO": "1", "TESTS_ON": "uvloop", "TEST_SECONDS": "9", "WINDOWS_PYTHON": "3.12"}
+    of_builds = {"COMPILE": "0", "TESTS_ON": "uvloop", "TEST_SECONDS": "9", "WINDOWS_PYTHON": "3.12"}
     of_kubernetes = {"SERVICE_HOST": "10.0.0.1", "PORT": "udp://10.0.0.1:80", "ADMIN_PORT_80_SCTP_ADDR": "10.0.0.1"}
     assert read(**of_tools, **of_builds, **of_kubernetes, COLOUR="") == Settings()
     assert not caplog.messages
