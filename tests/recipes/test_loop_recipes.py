@@ -314,7 +314,7 @@ def test_conf_state_is_demanded_while_the_snapshot_has_no_members_and_refused_on
 
 @pytest.mark.parametrize(("reaches_peers", "count"), [(False, 1), (True, 2)])
 def test_recorded_readies_repeat_a_write_if_their_messages_reach_the_peers(reaches_peers, count, tmp_path):
-    """recording.md, "Test your own loop with it"."""
+    """The warning of `Player.handed_out`."""
     group = Group()
     recorder = group[2].node = RecordingNode(group[2].node.config, tmp_path)
     group[2].apply_change = recorder.apply_conf_change
