@@ -134,13 +134,13 @@ def test_simulator_detects_a_transport_that_drops_snapshots(monkeypatch):
 
 
 def test_simulator_detects_writes_acknowledged_before_they_commit(monkeypatch):
-    write = programs.Tutorial.write
+    write = programs.Plain.write
 
     def write_and_acknowledge(program, tag, data):
         write(program, tag, data)
         program._world.checker.acknowledged.add(tag)
 
-    monkeypatch.setattr(programs.Tutorial, "write", write_and_acknowledge)
+    monkeypatch.setattr(programs.Plain, "write", write_and_acknowledge)
     assert first_violation("stale-leader").law == "acknowledged-writes"
 
 
@@ -163,7 +163,7 @@ def test_simulator_detects_non_linearizable_reads_from_local_state(monkeypatch):
     def read_at_once(program, tag):
         program.reads.answer([SimpleNamespace(context=program.reads.begin(tag))], program.state)
 
-    monkeypatch.setattr(programs.Tutorial, "read", read_at_once)
+    monkeypatch.setattr(programs.Plain, "read", read_at_once)
     assert first_violation("stale-leader").law == "linearizable-reads"
 
 
@@ -199,13 +199,13 @@ def test_simulator_detects_a_transport_that_truncates_large_message_batches(monk
 
 
 def test_simulator_detects_a_transport_that_ignores_a_peers_new_address(monkeypatch):
-    monkeypatch.setattr(programs.Tutorial, "add_peer", lambda *_: None)
+    monkeypatch.setattr(programs.Plain, "add_peer", lambda *_: None)
     assert run(trial("move", founders=1)).violation.law == "reaching"
 
 
 def test_simulator_detects_excess_traffic_from_a_leader_without_retry_backoff(monkeypatch):
-    config = programs.Tutorial._config
-    monkeypatch.setattr(programs.Tutorial, "_config", lambda one, **more: config(one, back_off_retries=False, **more))
+    config = programs.Plain._config
+    monkeypatch.setattr(programs.Plain, "_config", lambda one, **more: config(one, back_off_retries=False, **more))
     assert "bytes were handed to the transports" in run(trial("return")).violation.detail
 
 

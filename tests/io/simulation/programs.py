@@ -1,4 +1,4 @@
-"""The variants of the tutorial's program. Each follows a page of the manual."""
+"""The variants of the plain program. Each follows a page of the manual."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ from pyraft import (
 from raftpb import ConfState, Entry, Message, Snapshot
 
 from .options import TICK_SECONDS
+from .plain import Plain
 from .state import State
-from .tutorial import Tutorial
 
 
-class Durable(Tutorial):
+class Durable(Plain):
     """The same loop with a durable state machine, which restarts as docs/storage.md says."""
 
     def _recover(self) -> Config:
@@ -44,8 +44,8 @@ class Durable(Tutorial):
         self._disk.commit_state(state, conf_state)
 
 
-class Aio(Tutorial):
-    """The tutorial's variant with `pyraft.aio`. Messages and proposals reach the node between the steps of a Ready."""
+class Aio(Plain):
+    """The variant with `pyraft.aio`. Messages and proposals reach the node between the steps of a Ready."""
 
     def _make_node(self, config: Config) -> aio.Node:
         if self._recorder is not None:
@@ -76,7 +76,7 @@ class Aio(Tutorial):
             await self._between_steps()
 
 
-class Driven(Tutorial, Duties):
+class Driven(Plain, Duties):
     """A ReadyLoop, as docs/ready.md and docs/transport.md describe it. Its LogWrites are saved later, in order."""
 
     def _config(self, **more: Any) -> Config:
@@ -139,7 +139,7 @@ class Driven(Tutorial, Duties):
 
 
 PROGRAM_CLASSES: Final = {
-    "tutorial": Tutorial,
+    "plain": Plain,
     "durable": Durable,
     "aio": Aio,
     "ready-loop": Driven,

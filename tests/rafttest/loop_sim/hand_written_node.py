@@ -1,4 +1,4 @@
-"""The tutorial's dictionary without `pyraft.io.Requests`, so that a test can replace any step of its loop."""
+"""A replicated dictionary without `pyraft.io.Requests`, so that a test can replace any step of its loop."""
 
 import argparse
 import asyncio

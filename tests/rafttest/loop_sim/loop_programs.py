@@ -1,4 +1,4 @@
-"""Correct programs to simulate: the tutorial's dictionary by hand, its variants, and one without `pyraft.io`."""
+"""Correct programs to simulate: a hand-written dictionary, its variants, and one without `pyraft.io`."""
 
 import asyncio
 import json
@@ -30,7 +30,7 @@ from rafttest.loop_sim import Program
 
 
 @cache
-def tutorial(uses_aio=False):
+def load_hand_written(uses_aio=False):
     """Return hand_written_node.py as a module, as it is or with the changes for `pyraft.aio`."""
     path = Path(__file__).with_name("hand_written_node.py")
     diffs = [path.with_name("hand_written_node_for_aio.txt").read_text()] if uses_aio else []
@@ -39,19 +39,19 @@ def tutorial(uses_aio=False):
     return module
 
 
-TUTORIAL = tutorial()
+HAND_WRITTEN = load_hand_written()
 
 
 class RefusedError(Exception):
-    """The tutorial's server has answered with an error, or has hung up."""
+    """The hand-written server has answered with an error, or has hung up."""
 
 
-class TutorialMain(Program):
-    """The tutorial's `main`, called through its port for clients."""
+class HandWrittenMain(Program):
+    """The hand-written `main`, called through its port for clients."""
 
     errors = (OSError, RefusedError)
     model = KeyValue()
-    module = TUTORIAL
+    module = HAND_WRITTEN
 
     def start(self, place):
         return self.module.main(place.id, place.is_first_start)
@@ -82,11 +82,11 @@ class TutorialMain(Program):
         await self.execute(node, f"remove {id}")
 
 
-class Tutorial(TutorialMain):
-    """The tutorial's `Replica`, whose state the simulator can then compare."""
+class HandWritten(HandWrittenMain):
+    """The hand-written `Replica`, whose state the simulator can then compare."""
 
     errors = (RaftError, TimeoutError)
-    replica = TUTORIAL.Replica
+    replica = HAND_WRITTEN.Replica
 
     @asynccontextmanager
     async def start(self, place):
@@ -99,7 +99,7 @@ class Tutorial(TutorialMain):
         return self.module.create_node(place.id, storage)
 
     def transport(self, node):
-        return Transport(node, group="demo", peers=TUTORIAL.ADDRESSES)
+        return Transport(node, group="demo", peers=HAND_WRITTEN.ADDRESSES)
 
     async def execute(self, replica, line):
         return (await self.module.execute(replica, line.split())).removeprefix("ok").strip() or None
@@ -117,9 +117,9 @@ async def running(replica):
 
 
 def doing(action):
-    """Return the tutorial's program, whose nodes call `action` when they have started."""
+    """Return the hand-written program, whose nodes call `action` when they have started."""
 
-    class Doing(Tutorial):
+    class Doing(HandWritten):
         @asynccontextmanager
         async def start(self, place):
             async with super().start(place) as replica:
@@ -131,16 +131,16 @@ def doing(action):
 
 
 def with_replica(**methods):
-    """Return the tutorial's program with other methods in its Replica."""
-    return type("Changed", (Tutorial,), {"replica": type("Replica", (TUTORIAL.Replica,), methods)})()
+    """Return the hand-written program with other methods in its Replica."""
+    return type("Changed", (HandWritten,), {"replica": type("Replica", (HAND_WRITTEN.Replica,), methods)})()
 
 
-class AioTutorial(Tutorial):
-    module = tutorial(uses_aio=True)
+class HandWrittenAio(HandWritten):
+    module = load_hand_written(uses_aio=True)
     replica = module.Replica
 
 
-class Joint(Tutorial):
+class Joint(HandWritten):
     """Each change of members enters a joint configuration, in which the group stays until the next change."""
 
     async def add_member(self, replica, id, address):
@@ -151,15 +151,15 @@ class Joint(Tutorial):
 
     async def change(self, replica, kind, id):
         if replica.node.status().config.voters_outgoing:
-            async with TUTORIAL.request(replica) as tag:
+            async with HAND_WRITTEN.request(replica) as tag:
                 replica.node.propose_conf_change(raftpb.ConfChangeV2(context=tag.encode()))
         explicit = raftpb.ConfChangeTransition.ConfChangeTransitionJointExplicit
-        async with TUTORIAL.request(replica) as tag:
+        async with HAND_WRITTEN.request(replica) as tag:
             changes = [raftpb.ConfChangeSingle(kind, id)]
             replica.node.propose_conf_change(raftpb.ConfChangeV2(changes, explicit, tag.encode()))
 
 
-class DrivenReplica(TUTORIAL.Replica, Duties):
+class DrivenReplica(HAND_WRITTEN.Replica, Duties):
     """A ReadyLoop with asynchronous writes, which a thread saves in order."""
 
     def __init__(self, node, storage):
@@ -205,10 +205,10 @@ class DrivenReplica(TUTORIAL.Replica, Duties):
             self.apply_entry(entry)
 
     def apply_change(self, entry, conf_state, error):
-        self.acknowledge(TUTORIAL.decode_change(entry).context.decode())
+        self.acknowledge(HAND_WRITTEN.decode_change(entry).context.decode())
 
 
-class AsyncWrites(Tutorial):
+class AsyncWrites(HandWritten):
     @asynccontextmanager
     async def start(self, place):
         with SqliteStorage("node.db", create=place.is_first_start) as storage:
@@ -345,8 +345,8 @@ class Streams:
                     await self.woken.wait()
 
 
-class OwnIo(Tutorial):
-    """The tutorial's loop with a transport and a log file of its own."""
+class OwnIo(HandWritten):
+    """The hand-written loop with a transport and a log file of its own."""
 
     log_class, transport_class = LogFile, Streams
 

@@ -5,7 +5,7 @@ import json
 import uuid
 
 import pytest
-from loop_programs import Tutorial
+from loop_programs import HandWritten
 
 from rafttest.linearizability import Put
 from rafttest.loop_sim import run
@@ -14,16 +14,16 @@ from rafttest.loop_sim.options import FAULT_SHARES
 pytestmark = pytest.mark.long
 
 
-class Careful(Tutorial):
+class Careful(HandWritten):
     cancels_calls = True
 
 
-class Careless(Tutorial):
+class Careless(HandWritten):
     """Its loop sets the result of a future without asking whether that was cancelled."""
 
     model = None
 
-    class replica(Tutorial.replica):
+    class replica(HandWritten.replica):
         def acknowledge(self, request_id):
             if request_id in self.pending:
                 self.pending.pop(request_id).set_result(None)
@@ -70,4 +70,4 @@ def test_a_cancelled_write_that_takes_effect_is_no_violation():
 
 
 def test_cancels_calls_option_does_not_change_a_simulation_whose_fault_phase_lasts_zero_seconds():
-    assert run_calmly(Careful(), seconds=0).trace_hash == run_calmly(Tutorial(), seconds=0).trace_hash
+    assert run_calmly(Careful(), seconds=0).trace_hash == run_calmly(HandWritten(), seconds=0).trace_hash

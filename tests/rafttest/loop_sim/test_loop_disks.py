@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
-from loop_programs import LogFile, OwnIo, Tutorial, doing
+from loop_programs import HandWritten, LogFile, OwnIo, doing
 
 from rafttest.loop_sim import run
 from rafttest.loop_sim.aimed_faults import AimedFaults
@@ -49,7 +49,7 @@ def test_repeated_node_crashes_do_not_accumulate_copies_of_data_directories(can_
 def test_each_process_keeps_its_own_working_directory():
     places = set()
 
-    class Moving(Tutorial):
+    class Moving(HandWritten):
         @asynccontextmanager
         async def start(self, place):
             assert Path.cwd() == place.directory

@@ -7,7 +7,7 @@ from functools import partial
 from unittest.mock import patch
 
 import pytest
-from loop_programs import TUTORIAL, LogFile, OwnIo, Streams, Tutorial
+from loop_programs import HAND_WRITTEN, HandWritten, LogFile, OwnIo, Streams
 from mistake_tables import altered, assert_found, finds, instead_of, nothing
 
 from pyraft import RawNode, Ready
@@ -21,13 +21,13 @@ from rafttest.virtual.process import PROCESS
 pytestmark = pytest.mark.slow
 
 
-@instead_of(Tutorial, "create_node")
+@instead_of(HandWritten, "create_node")
 def founds_alone(_, create, place, storage):
-    with patch.object(TUTORIAL, "INITIAL_MEMBERS", [place.id]):
+    with patch.object(HAND_WRITTEN, "INITIAL_MEMBERS", [place.id]):
         return create(place, storage)
 
 
-@instead_of(Tutorial, "create_node")
+@instead_of(HandWritten, "create_node")
 def starts_from_a_snapshot_of_itself(_, create, place, storage):
     snapshot = Snapshot(b"", SnapshotMetadata(ConfState([place.id]), index=100 * place.id, term=1))
     if place.is_first_start:
@@ -35,7 +35,7 @@ def starts_from_a_snapshot_of_itself(_, create, place, storage):
     return create(place, storage)
 
 
-@instead_of(TUTORIAL.Replica, "apply_entry")
+@instead_of(HAND_WRITTEN.Replica, "apply_entry")
 def adds_its_own_learner(replica, apply, entry):
     """The core counts the calls, but cannot know that the last initial member was replaced by a learner."""
     if entry.index == 3:
@@ -44,19 +44,19 @@ def adds_its_own_learner(replica, apply, entry):
         apply(entry)
 
 
-@instead_of(TUTORIAL.Replica, "apply_entry")
+@instead_of(HAND_WRITTEN.Replica, "apply_entry")
 def stores_its_id(replica, apply, entry):
     apply(entry)
     replica.state["id"] = replica.node.config.id
     replica.index = entry.index
 
 
-class ReportsApplied(Tutorial):
+class ReportsApplied(HandWritten):
     def applied(self, replica):
         return getattr(replica, "index", 0)
 
 
-class WrongAfterRestart(TUTORIAL.Replica):
+class WrongAfterRestart(HAND_WRITTEN.Replica):
     """Its state is right again as soon as it applies an entry or receives a snapshot."""
 
     def restore(self, snapshot):
@@ -110,7 +110,7 @@ def answers_heartbeats_with(**fields):
 
 
 def calls_soon(*call, **options):
-    @instead_of(TUTORIAL.Replica, "run")
+    @instead_of(HAND_WRITTEN.Replica, "run")
     async def mistake(_, run_loop):
         asyncio.get_running_loop().call_soon(partial(*call, **options))
         await run_loop()
@@ -118,12 +118,12 @@ def calls_soon(*call, **options):
     return mistake
 
 
-@instead_of(Tutorial, "execute")
+@instead_of(HandWritten, "execute")
 def reads_another_key(_, execute, replica, line):
     return execute(replica, line.replace("get a", "get b"))
 
 
-class Refusing(Tutorial):
+class Refusing(HandWritten):
     def has_no_effect(self, error):
         return True
 
@@ -141,7 +141,7 @@ MISTAKES = [
     finds("equal-members: .* the learners .* A snapshot must have the members", adds_its_own_learner),
     finds("equal-states: .* define Program.applied", stores_its_id),
     finds("equal-states: .* complete copy of it.\n", stores_its_id, program=ReportsApplied),
-    finds("equal-states: .*stray.*restarted from", patch.object(Tutorial, "replica", WrongAfterRestart), seconds=2),
+    finds("equal-states: .*stray.*restarted from", patch.object(HandWritten, "replica", WrongAfterRestart), seconds=2),
     finds("saved-first: .* grants its vote", does_not_sync(grants_vote)),
     finds("saved-first: .* asks for a vote in term", asks_for_votes_first),
     finds("saved-first: .* acknowledges entry", does_not_sync(lambda ready: not ready.hard_state)),
@@ -154,13 +154,14 @@ MISTAKES = [
     finds("unchanged-messages: .* no node has sent", changes_messages, program=OwnIo),
     finds("linearizable: .*Get", reads_another_key),
     finds("progress: .* there is no leader", patch.object(Streams, "send", nothing), program=OwnIo),
-    finds("progress: .* still fail .TimeoutError", patch.object(Tutorial, "call", refuse), size=1),
+    finds("progress: .* still fail .TimeoutError", patch.object(HandWritten, "call", refuse), size=1),
     finds("progress: .* every call is refused", patch.object(Refusing, "call", refuse), program=Refusing, size=1),
-    finds("no-exception: .*ZeroDivisionError", patch.object(Tutorial, "make_call", lambda *_: 1 / 0)),
+    finds("no-exception: .*ZeroDivisionError", patch.object(HandWritten, "make_call", lambda *_: 1 / 0)),
     finds("no-exception: .*KeyError", patch.object(KeyValue, "step", lambda *_: {}["model"]), size=1),
     finds("no-exception: .*IndexError", patch.object(OwnIo, "state", lambda *_: [].pop()), program=OwnIo),
     finds(
-        "no-exception: .*SystemExit.*at the start", patch.object(Tutorial, "start", lambda *_: sys.exit("at the start"))
+        "no-exception: .*SystemExit.*at the start",
+        patch.object(HandWritten, "start", lambda *_: sys.exit("at the start")),
     ),
     finds(r"no-exception: .*: who is there\?\n", calls_soon(sys.exit, "who is there?")),
     finds("no-exception: .*SystemExit.*in a callback", calls_soon(sys.exit, "in a callback")),
@@ -168,9 +169,9 @@ MISTAKES = [
 ]
 
 
-def run_seed(seed, program=Tutorial, size=3, seconds=0, without=()):
+def run_seed(seed, program=HandWritten, size=3, seconds=0, without=()):
     without = ["last-lag", "last-member", *without]
-    with patch.object(TUTORIAL, "INITIAL_MEMBERS", list(range(1, size + 1))):
+    with patch.object(HAND_WRITTEN, "INITIAL_MEMBERS", list(range(1, size + 1))):
         return run(seed, program=program(), size=size, seconds=seconds, without=without, pages=None)
 
 

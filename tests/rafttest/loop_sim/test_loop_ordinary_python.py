@@ -18,7 +18,7 @@ from datetime import UTC, date, datetime
 from time import monotonic
 
 import pytest
-from loop_programs import TUTORIAL, Tutorial, TutorialMain, doing, with_replica
+from loop_programs import HAND_WRITTEN, HandWritten, HandWrittenMain, doing, with_replica
 
 from rafttest.loop_sim import run
 from rafttest.loop_sim.options import FAULT_SHARES
@@ -131,7 +131,7 @@ async def exit_in_task():
     ],
 )
 def test_clean_exit_stops_only_the_calling_simulated_process(end):
-    class Exiting(TutorialMain):
+    class Exiting(HandWrittenMain):
         def start(self, place):
             if place.is_first_start and place.id == 2:
                 asyncio.get_running_loop().call_later(1, end)
@@ -181,7 +181,7 @@ def test_task_created_with_its_own_contextvars_context_stops_when_its_process_is
             await asyncio.sleep(0.1)
             steps.append((id, newest[id] is replica, os.getcwd().endswith(f"node-{id}/disk")))
 
-    class Counting(Tutorial):
+    class Counting(HandWritten):
         @asynccontextmanager
         async def start(self, place):
             async with super().start(place) as newest[place.id]:
@@ -207,7 +207,7 @@ def test_exception_in_a_callback_fails_a_run_only_if_a_custom_handler_calls_asyn
 
 
 def test_killed_simulated_processes_cause_no_unclosed_file_or_unawaited_coroutine_warnings():
-    class Untidy(Tutorial):
+    class Untidy(HandWritten):
         @asynccontextmanager
         async def start(self, place):
             async with super().start(place) as replica:
@@ -228,7 +228,7 @@ class Revisioned(dict):
 
 @pytest.mark.parametrize("differs", [False, True])
 def test_simulation_passes_with_a_note_if_nodes_differ_only_in_an_attribute_of_a_collection_subclass(differs):
-    program = Tutorial()
+    program = HandWritten()
     program.state = lambda replica: [Revisioned(replica.state, differs and replica.node.config.id, replica)]
     result = run_briefly(program)
     assert result, str(result)
@@ -237,7 +237,7 @@ def test_simulation_passes_with_a_note_if_nodes_differ_only_in_an_attribute_of_a
 
 def test_simulator_reports_that_nodes_share_one_list_if_their_state_is_a_class_variable():
     def apply_entry(replica, entry):
-        TUTORIAL.Replica.apply_entry(replica, entry)
+        HAND_WRITTEN.Replica.apply_entry(replica, entry)
         replica.seen.append(entry.index)
 
     program = with_replica(apply_entry=apply_entry, seen=[])
@@ -247,7 +247,7 @@ def test_simulator_reports_that_nodes_share_one_list_if_their_state_is_a_class_v
 
 def test_failure_is_reported_without_terminal_escapes_even_if_program_describe_returns_a_non_string(tmp_path):
     def apply_entry(replica, entry):
-        TUTORIAL.Replica.apply_entry(replica, entry)
+        HAND_WRITTEN.Replica.apply_entry(replica, entry)
         if replica.state:
             logging.warning("%d\x1b[2J", "a wrong format")
             raise ValueError("\x1b[2J")

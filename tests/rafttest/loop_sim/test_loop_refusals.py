@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
-from loop_programs import TUTORIAL, Tutorial, running
+from loop_programs import HAND_WRITTEN, HandWritten, running
 
 from pyraft.host import Secret
 from pyraft.io import SqliteStorage, Transport
@@ -27,10 +27,10 @@ def run_power_losses(program, pages=None):
 
 
 def listening_everywhere(**options):
-    class Everywhere(Tutorial):
+    class Everywhere(HandWritten):
         def transport(self, node):
             listen = f"0.0.0.0:{7100 + node.config.id}"  # The network is virtual.
-            return Transport(node, group="demo", peers=TUTORIAL.ADDRESSES, listen=listen, **options)
+            return Transport(node, group="demo", peers=HAND_WRITTEN.ADDRESSES, listen=listen, **options)
 
     return Everywhere()
 
@@ -43,7 +43,7 @@ def test_transport_with_tls_or_insecure_may_listen_beyond_loopback(options):
 
 
 def creating(create):
-    class Creating(Tutorial):
+    class Creating(HandWritten):
         @asynccontextmanager
         async def start(self, place):
             with SqliteStorage("node.db", create=create) as storage:
@@ -54,8 +54,8 @@ def creating(create):
     return Creating()
 
 
-class NeverRestores(Tutorial):
-    class replica(TUTORIAL.Replica):
+class NeverRestores(HandWritten):
+    class replica(HAND_WRITTEN.Replica):
         async def run(self):
             async for ready in self.transport.readies():
                 await self.transport.save_and_send(ready)
@@ -69,14 +69,14 @@ class NeverRestores(Tutorial):
         return None
 
 
-class ForgetsChanges(Tutorial):
-    class replica(TUTORIAL.Replica):
+class ForgetsChanges(HandWritten):
+    class replica(HAND_WRITTEN.Replica):
         def apply_entry(self, entry):
             pass
 
 
-class InventsAChange(Tutorial):
-    class replica(TUTORIAL.Replica):
+class InventsAChange(HandWritten):
+    class replica(HAND_WRITTEN.Replica):
         def apply_entry(self, entry):
             super().apply_entry(entry)
             if entry.index == 4:
@@ -110,7 +110,7 @@ def test_refusal_of_pyraft_is_a_violation_with_its_text_and_a_page(program, word
 def test_first_start_that_the_program_ends_is_repeated_unless_it_has_created_the_storage(has_created):
     starts = []
 
-    class EndsOnce(Tutorial):
+    class EndsOnce(HandWritten):
         def start(self, place):
             if place.id == 3:
                 starts.append(place.is_first_start)
@@ -132,7 +132,7 @@ def test_no_power_loss_hits_a_node_that_is_still_in_its_first_start():
     """The new node never gets as far as its storage, and is not added, so the run goes on without it."""
     starts = []
 
-    class SlowToJoin(Tutorial):
+    class SlowToJoin(HandWritten):
         @asynccontextmanager
         async def start(self, place):
             if place.joins:

@@ -9,7 +9,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from loop_programs import LogFile, OwnIo, Tutorial
+from loop_programs import HandWritten, LogFile, OwnIo
 
 from pyraft import Config, Peer, RawNode
 from rafttest.__main__ import main
@@ -149,7 +149,7 @@ class Wrapper:
         return getattr(self.storage, name)
 
 
-class WrapsSqliteStorage(Tutorial):
+class WrapsSqliteStorage(HandWritten):
     def transport(self, node):
         async def save_and_send(ready):
             node.storage.save(ready)

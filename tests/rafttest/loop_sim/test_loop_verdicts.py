@@ -9,7 +9,16 @@ from contextlib import suppress
 from types import SimpleNamespace
 
 import pytest
-from loop_programs import TUTORIAL, AioTutorial, AsyncWrites, Joint, OwnIo, Tutorial, TutorialMain, with_replica
+from loop_programs import (
+    HAND_WRITTEN,
+    AsyncWrites,
+    HandWritten,
+    HandWrittenAio,
+    HandWrittenMain,
+    Joint,
+    OwnIo,
+    with_replica,
+)
 
 from pyraft import Config, Peer, RawNode
 from pyraft.host import Secret
@@ -22,10 +31,10 @@ pytestmark = pytest.mark.long
 
 FAULTS = [name for name in FAULT_SHARES if name != "last-blackout"]
 GAPS = {
-    Tutorial: [],
-    AioTutorial: [],
+    HandWritten: [],
+    HandWrittenAio: [],
     AsyncWrites: [],
-    TutorialMain: ["Program.state"],
+    HandWrittenMain: ["Program.state"],
     OwnIo: [],
     Joint: [],
 }
@@ -48,7 +57,7 @@ def test_correct_program_passes_a_simulation_with_power_losses_and_snapshots(pro
 @pytest.mark.parametrize("program", GAPS)
 @pytest.mark.parametrize("size", [1, 3, 5])
 def test_correct_program_passes_several_seeds_with_one_three_and_five_nodes(program, size, tmp_path, monkeypatch):
-    for module in (TUTORIAL, AioTutorial.module):
+    for module in (HAND_WRITTEN, HandWrittenAio.module):
         monkeypatch.setattr(module, "INITIAL_MEMBERS", list(range(1, size + 1)))
     for seed in range(2, 6):
         result = run(seed, program=program(), size=size, pages=tmp_path)
@@ -62,7 +71,7 @@ def first_violation(program):
 
 def applying(value):
     def apply_entry(replica, entry):
-        TUTORIAL.Replica.apply_entry(replica, entry)
+        HAND_WRITTEN.Replica.apply_entry(replica, entry)
         replica.state["extra"] = value()
 
     return with_replica(apply_entry=apply_entry)
@@ -133,7 +142,7 @@ def test_node_that_applies_an_added_voter_as_a_learner_is_detected():
                 ConfChange(ConfChangeType.ConfChangeAddLearnerNode, decode_change(entry).node_id)
             )
         else:
-            TUTORIAL.Replica.apply_entry(replica, entry)
+            HAND_WRITTEN.Replica.apply_entry(replica, entry)
 
     violation = first_violation(with_replica(apply_entry=apply_entry))
     assert violation.invariant == "equal-members"
@@ -141,7 +150,7 @@ def test_node_that_applies_an_added_voter_as_a_learner_is_detected():
 
 
 def test_simulator_detects_a_node_that_restarts_without_its_term_and_vote():
-    class Forgetful(Tutorial):
+    class Forgetful(HandWritten):
         state = Program.state
 
         def create_node(self, place, storage):
@@ -153,7 +162,7 @@ def test_simulator_detects_a_node_that_restarts_without_its_term_and_vote():
 
 
 def test_nodes_that_each_bootstrap_their_own_cluster_are_detected():
-    class Alone(Tutorial):
+    class Alone(HandWritten):
         def create_node(self, place, storage):
             node = RawNode(Config(id=place.id, storage=storage))
             node.bootstrap([Peer(place.id)])
@@ -165,7 +174,7 @@ def test_nodes_that_each_bootstrap_their_own_cluster_are_detected():
 def test_unanswered_writes_are_a_progress_violation_even_if_reads_succeed():
     def apply_entry(replica, entry):
         if b'"writes": {}' in entry.data or b"writes" not in entry.data:
-            TUTORIAL.Replica.apply_entry(replica, entry)
+            HAND_WRITTEN.Replica.apply_entry(replica, entry)
 
     violation = first_violation(with_replica(apply_entry=apply_entry))
     assert violation.invariant == "progress"
@@ -186,7 +195,7 @@ def test_unhandled_exception_in_a_background_task_is_a_violation_that_names_its_
 
     async def run_beside(replica):
         replica.task = asyncio.create_task(fail())
-        await TUTORIAL.Replica.run(replica)
+        await HAND_WRITTEN.Replica.run(replica)
 
     line = fail.__code__.co_firstlineno + 1
     assert (
@@ -196,23 +205,23 @@ def test_unhandled_exception_in_a_background_task_is_a_violation_that_names_its_
 
 
 def test_simulator_fails_on_an_undeclared_client_exception_and_advises_adding_it_to_program_errors():
-    program = Tutorial()
+    program = HandWritten()
     program.errors = ()
     assert "add the exception to Program.errors" in first_violation(program).detail
 
 
 def test_simulator_passes_a_program_without_optional_methods_and_lists_each_check_that_it_skipped():
     class Least(Program):
-        errors = Tutorial.errors
+        errors = HandWritten.errors
 
         def start(self, place):
-            return Tutorial().start(place)
+            return HandWritten().start(place)
 
         def make_call(self, random, number):
             return f"set a {number}"
 
         async def call(self, node, call):
-            await TUTORIAL.execute(node, call.split())
+            await HAND_WRITTEN.execute(node, call.split())
 
     words = ["no model", "Program.state", "add_member", "remove_member", "sent a snapshot"]
     assert_gaps(run(1, program=Least(), seconds=0, without=["last-lag"]), words)
@@ -220,7 +229,7 @@ def test_simulator_passes_a_program_without_optional_methods_and_lists_each_chec
 
 def test_simulator_reports_linearizability_as_unchecked_if_the_check_exceeds_its_step_limit(monkeypatch):
     monkeypatch.setattr(clients, "_SEARCH_STEPS", 3)
-    result = run(1, program=Tutorial(), seconds=2)
+    result = run(1, program=HandWritten(), seconds=2)
     assert_gaps(result, ["no verdict"])
     assert "unchecked: There is no verdict" in str(result)
 
@@ -228,9 +237,9 @@ def test_simulator_reports_linearizability_as_unchecked_if_the_check_exceeds_its
 def test_simulator_passes_a_program_that_uses_tls_and_reports_that_tls_was_not_checked():
     secret = Secret(secrets.token_hex(32))
 
-    class WithTls(Tutorial):
+    class WithTls(HandWritten):
         def transport(self, node):
-            return Transport(node, group="demo", peers=TUTORIAL.ADDRESSES, tls=secret)
+            return Transport(node, group="demo", peers=HAND_WRITTEN.ADDRESSES, tls=secret)
 
     assert_gaps(run(1, program=WithTls(), seconds=2, pages=None), ["TLS"])
 
@@ -238,7 +247,7 @@ def test_simulator_passes_a_program_that_uses_tls_and_reports_that_tls_was_not_c
 def test_an_orderly_stop_calls_the_handler_of_sigterm():
     stops = []
 
-    class Graceful(TutorialMain):
+    class Graceful(HandWrittenMain):
         async def start(self, place):
             main = asyncio.ensure_future(super().start(place))
             asyncio.get_running_loop().add_signal_handler(15, lambda: (stops.append(place.id), main.cancel()))

@@ -1,4 +1,4 @@
-"""Tutorial: the program from which the others derive. It may die after each of its steps."""
+"""Plain: the program from which the others derive. It may die after each of its steps."""
 
 from __future__ import annotations
 
@@ -51,8 +51,8 @@ class KilledError(Exception):
     """Ends the rest of a step of the event loop in which the process has died."""
 
 
-class Tutorial:
-    """The loop of docs/guide/own-loop.md: a RawNode, and a state in memory. An object lives as long as its process."""
+class Plain:
+    """A RawNode with `Transport.readies`, and a state in memory. An object lives as long as its process."""
 
     node: Any
     net: Transport
@@ -188,7 +188,7 @@ class Tutorial:
         return self._world.random.random() * (self._disk.slow_seconds or 0.004)
 
     async def _between_steps(self) -> None:
-        """The tutorial awaits nothing within a Ready."""
+        """This loop awaits nothing within a Ready."""
 
     async def _after_sending(self, messages: list[Message]) -> None:
         await self._between_steps()
