@@ -12,7 +12,6 @@ Symbolic links are followed. Only regular files are checked, and none on Windows
 
 from __future__ import annotations
 
-import io
 import logging
 import os
 import stat
@@ -21,7 +20,7 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from pyraft.command import shell_word_or
-from pyraft.user_input import InputError, StrPath, decode_text, printable
+from pyraft.user_input import InputError, StrPath, decode_text, printable, read_at_most
 from pyraft.util import native
 
 __all__ = ["check_secret", "read_secret", "write_secret"]
@@ -43,12 +42,10 @@ def read_secret(path: StrPath) -> str:
 
 def read_limited(file: BinaryIO) -> bytes:
     """Read an open secret or certificate file to its end. Raises OSError, or InputError if the file is too large."""
-    data = bytearray()
-    while piece := file.read(io.DEFAULT_BUFFER_SIZE):
-        data += piece
-        if len(data) > _MAX_BYTES:
-            raise InputError(f"expected at most {_MAX_BYTES >> 20} MiB of secrets or certificates", str(file.name))
-    return bytes(data)
+    data = read_at_most(file, _MAX_BYTES + 1)
+    if len(data) > _MAX_BYTES:
+        raise InputError(f"expected at most {_MAX_BYTES >> 20} MiB of secrets or certificates", str(file.name))
+    return data
 
 
 def check_secret(path: StrPath) -> None:

@@ -53,6 +53,7 @@ def node(folder, signer, trusted, save=str.encode):
     [
         pytest.param(lambda text: text.replace("\n", "\r\n").encode("utf-8-sig"), id="Notepad"),
         pytest.param(lambda text: text.replace("\n", "\r\n").encode("utf-16"), id="PowerShell"),
+        pytest.param(lambda text: f"# \u4e2d\n{text}".replace("\n", "\r").encode("utf-32-be"), id="UTF-32"),
         pytest.param(lambda text: textwrap.indent(text, "  ").encode(), id="YAML"),
         pytest.param(lambda text: text.replace("\n", "\\n").encode(), id="JSON"),
         pytest.param(lambda text: text.replace("\n", " ").encode(), id="one line"),
@@ -69,10 +70,12 @@ def test_pem_files_load_despite_other_encodings_line_endings_and_indentation(tmp
     assert read_pem(files.authority, "CERTIFICATE") == root.cert_pem.bytes()
 
 
-def test_an_authority_that_is_commented_out_is_not_trusted(tmp_path):
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_an_authority_that_is_commented_out_is_not_trusted(tmp_path, encoding):
     old, new = trustme.CA(), trustme.CA()
     files = node(tmp_path, old, new)
-    files.authority.write_text(textwrap.indent(old.cert_pem.bytes().decode(), "# ") + files.authority.read_text())
+    text = textwrap.indent(old.cert_pem.bytes().decode(), "# ") + files.authority.read_text()
+    files.authority.write_text(text, encoding=encoding)
     with pytest.raises(ssl.SSLCertVerificationError):
         connect(files, files)
 
