@@ -25,7 +25,7 @@ DIFFERENCES_OF_THE_CORE = {
     "core/test_deserialized_values.py": "compiled classes refuse fields of a wrong type, and subclasses",
     "core/test_misuse.py": "compiled, a bool that is passed for a number is that number",
     "host/log/test_disk.py": "compiled, a value with a number beyond 2^63 - 1 cannot be made",
-    "tests/simulators/leases/test_lease_search.py": "compiled, the core cannot be patched",
+    "simulators/leases/test_lease_search.py": "compiled, the core cannot be patched",
     "builds/test_build.py": "interpreted, attributes have no docstrings at run time",
 }
 """The files in which a test depends on the build. The list may only shrink."""
@@ -158,17 +158,17 @@ def test_only_allowlisted_test_files_depend_on_whether_the_build_is_compiled():
 @pytest.mark.parametrize(
     "command",
     [
-        "sim --seed 3",
-        "sim-host --seed 2 --until 40",
-        pytest.param("sim-host --seed 17 --until 40", marks=pytest.mark.extended),
-        "sim-host --parts --seed 1",
-        "sim-host --replicas --seed 1",
+        "rafttest sim --seed 3",
+        "rafttest sim-host --seed 2 --until 40",
+        pytest.param("rafttest sim-host --seed 17 --until 40", marks=pytest.mark.extended),
+        "tests.simulators.service --seed 1",
+        "tests.simulators.deployment --seed 1",
     ],
 )
 def test_simulator_seed_gives_the_same_trace_compiled_and_interpreted(command):
     def hash_in(python, hash_seed):
         environment = {**os.environ, "PYTHONHASHSEED": hash_seed}
-        said = subprocess.check_output([*python, "rafttest", *command.split()], env=environment, text=True)
+        said = subprocess.check_output([*python, *command.split()], env=environment, text=True)
         return re.search(r"^trace (\w+)$", said, re.MULTILINE)[1]
 
     assert hash_in((sys.executable, "-m"), "1") == hash_in(INTERPRETED_PYTHON, "2")

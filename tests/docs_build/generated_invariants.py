@@ -7,12 +7,11 @@ from collections.abc import Mapping
 from functools import partial
 
 from rafttest import streams
-from rafttest.host_sim.checker import invariants as hosts
-from rafttest.host_sim.slow import run as slow
-from rafttest.sim.core.checker import invariants as core
 from rafttest.storage import laws as storage
 from tests.simulators.deployment import invariants as replicas
+from tests.simulators.invariants import core, hosts
 from tests.simulators.service import invariants as parts
+from tests.simulators.slow import run as slow
 
 
 def _list(laws: Mapping[str, str]) -> str:

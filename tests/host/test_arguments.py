@@ -8,6 +8,7 @@ from typing import Any, cast
 
 import pytest
 from host_cluster import Notebook
+from real_hosts import free_addresses
 from virtual_cluster import Cluster, simulate
 from virtual_hosts import play
 
@@ -25,7 +26,6 @@ from pyraft.host import (
 )
 from pyraft.host.log.memory import MemoryLog
 from pyraft.host.log.segments.store import open_segments
-from rafttest.training import Total, _free_address
 
 
 @pytest.mark.parametrize("field", ["session", "number", "low"])
@@ -187,10 +187,10 @@ def test_host_ignores_the_return_values_of_a_log_stores_commit_and_maintain():
             return "nothing to do"
 
     async def test():
-        options = HostOptions(cluster="c", node=1, data_dir=None, founders={1: _free_address()}, tick_seconds=0.02)
+        options = HostOptions(cluster="c", node=1, data_dir=None, founders={1: free_addresses(1)[0]}, tick_seconds=0.02)
         log = Talkative(cluster="c", cluster_id=cluster_id("c", options.founders), node=1)
         async with await Host.open(options, store=log) as host:
-            assert await (await host.open_group("g", Total())).propose(b"abc") == b"3"
+            assert await (await host.open_group("g", Notebook())).propose(b"abc") == b"1"
 
     asyncio.run(test())
 

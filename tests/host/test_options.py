@@ -12,12 +12,13 @@ from pathlib import Path
 from typing import Any, get_type_hints
 
 import pytest
+from host_cluster import Notebook
+from real_hosts import free_addresses
 from virtual_hosts import Hosts, address, play
 
 from pyraft.host import Client, ClientLimits, Host, serve_clients
 from pyraft.host.options import GroupOptions, HostOptions
 from pyraft.net.limits import Limits
-from rafttest.training import Total, _free_address
 
 THREE = {1: "a:1", 2: "b:1", 3: "c:1"}
 
@@ -139,14 +140,14 @@ def test_hosts_serve_with_options_given_as_other_numeric_types():
     async def test():
         limits = Limits(queued_messages=1e4, queued_bytes=math.inf, message_bytes=9e6, write_seconds=10)
         options = GroupOptions(promise_lease=1, lease_reads=0, catch_up_entries=1e3, request_seconds=30)
-        founders = {1: _free_address(), 2: _free_address()}
+        founders = dict(enumerate(free_addresses(2), 1))
         given = {"cluster": "c", "founders": founders, "limits": limits, "tick_seconds": Fraction(1, 50)}
         async with (
             await Host.open(HostOptions(node=1, data_dir=None, **given)) as one,
             await Host.open(HostOptions(node=2, data_dir=None, **given)) as two,
         ):
-            groups = [await host.open_group("g", Total(), options=options) for host in (one, two)]
-            assert [await group.propose(b"abc", forward=1) for group in groups] == [b"3", b"6"]
+            groups = [await host.open_group("g", Notebook(), options=options) for host in (one, two)]
+            assert [await group.propose(b"abc", forward=1) for group in groups] == [b"1", b"2"]
 
     asyncio.run(test())
 

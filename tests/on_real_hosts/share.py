@@ -1,9 +1,9 @@
 """Measure the share of the statements in the functions of `pyraft/host` that drawn runs execute:
 `python -m tests.on_real_hosts.share`.
 
-It runs `rafttest sim-host`, also for services and replicas, and `python -m tests.on_real_hosts` under coverage.py, and
-no other test. Statements that run at import do not count. The exit code is 1 if a law is broken, or if the share is
-below the target.
+It runs `rafttest sim-host`, the simulators of the service and of deployments, and `python -m tests.on_real_hosts` under
+coverage.py, and no other test. Statements that run at import do not count. The exit code is 1 if a law is broken, or if
+the share is below the target.
 """
 
 import argparse
@@ -48,8 +48,8 @@ def main():
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as scratch:
         sim_code, simulated, missed = measure(["rafttest", "sim-host", "--runs", str(options.runs)], Path(scratch))
-        for mode in ("--parts", "--replicas"):
-            code, more, _ = measure(["rafttest", "sim-host", mode, "--runs", str(options.runs // 5)], Path(scratch))
+        for module in ("tests.simulators.service", "tests.simulators.deployment"):
+            code, more, _ = measure([module, "--runs", str(options.runs // 5)], Path(scratch))
             sim_code, simulated, missed = sim_code or code, simulated | more, missed - more
         real_code, real, _ = measure(["tests.on_real_hosts", "--seed=1", "--minutes", options.minutes], Path(scratch))
     count, both = len(simulated | missed), simulated | real

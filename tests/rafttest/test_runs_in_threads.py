@@ -11,9 +11,11 @@ import pytest
 
 from rafttest.host_sim import draw, run
 from rafttest.host_sim.application import Ledger
-from rafttest.host_sim.run import RunObserver, run_slow
+from rafttest.host_sim.run import RunObserver
+from rafttest.seeds.seed import Seed
 from tests.simulators.deployment import run as replicas
 from tests.simulators.service import run as parts
+from tests.simulators.slow import seeds as slow
 
 pytestmark = pytest.mark.slow
 
@@ -29,7 +31,7 @@ LOWERS_CONSTANTS = partial(run_hosts, 8)
     "other",
     [
         pytest.param(partial(run_hosts, 7), id="hosts"),
-        pytest.param(partial(run_slow, 1), id="slow"),
+        pytest.param(partial(slow.simulate, Seed(1)), id="slow"),
         pytest.param(partial(replicas.simulate, replicas.ReplicasRun(1, (), 10)), id="replicas"),
         pytest.param(partial(parts.simulate, parts.PartsRun(1, (), 10)), id="parts", marks=pytest.mark.long),
     ],

@@ -71,6 +71,14 @@ class History:
         """
         return self._calls + [Call(data, None, begin, math.inf, False) for data, begin in self._open.values()]
 
+    def calls_with_lost_replies(self) -> list[Call]:
+        """Return the calls, of which those without an outcome have the reply that was applied, or else are left out."""
+        return self._calls + [
+            Call(data, self.applied[self.places[number]].reply, begin, math.inf, False)
+            for number, (data, begin) in self._open.items()
+            if number in self.places
+        ]
+
     def ask(self, number: int, data: bytes, begin: float) -> None:
         """Record that a client has sent request `number`. Its outcome is unknown until `answer` or `refuse` is
         called.

@@ -12,7 +12,7 @@ import pytest
 from virtual_hosts import address, client_address, play
 
 from pyraft.host import Client, GroupOptions, HostError
-from rafttest.host_sim.slow.system import BusyLoop
+from rafttest.virtual.busy_loop import BusyLoop
 from rafttest.virtual.host_machine import HostMachine
 
 pytestmark = [pytest.mark.long, pytest.mark.extended]

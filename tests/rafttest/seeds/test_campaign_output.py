@@ -33,7 +33,6 @@ def fail(*arguments, text="made up", shrunk_events=1):
         explain=lambda one, result: f"page of {result.events} events: {text}",
         coverage_points={},
         shown=(),
-        corpus=[],
         enough=0,
     )
     parser = ArgumentParser()
@@ -71,7 +70,7 @@ def test_summary_names_the_lowest_seed_that_skipped_each_check(capsys):
         return SimpleNamespace(events=1, trace_hash="", counts={}, violation=None, unchecked=gaps[one.seed])
 
     simulator = Simulator(
-        command="sim", simulate=simulate, shrink=None, explain=None, coverage_points={}, shown=(), corpus=[], enough=0
+        command="sim", simulate=simulate, shrink=None, explain=None, coverage_points={}, shown=(), enough=0
     )
     parser = ArgumentParser()
     add_arguments(parser, "")

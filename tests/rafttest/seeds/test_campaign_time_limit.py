@@ -14,7 +14,7 @@ from types import SimpleNamespace
 import pytest
 
 from rafttest.seeds import campaign, processes
-from rafttest.seeds.campaign import Campaign, Known, Simulator, add_arguments
+from rafttest.seeds.campaign import Campaign, Simulator, add_arguments
 from rafttest.seeds.violation import Violation
 from rafttest.sim.core.schedule import Schedule
 from rafttest.virtual.loop import VirtualLoop
@@ -72,12 +72,11 @@ def play(tmp_path, monkeypatch, capsys):
     clock = SimpleNamespace(monotonic=lambda: 60.0 if (tmp_path / "over").exists() else 0.0)
     monkeypatch.setattr(campaign, "time", clock)
 
-    def play(outcomes, *arguments, corpus=()):
+    def play(outcomes, *arguments):
         parser = ArgumentParser()
         add_arguments(parser, "")
-        known = [Known(Run(seed, tmp_path, outcome), "S1", "a story") for seed, outcome in enumerate(corpus, 101)]
         simulator = Simulator(
-            command="sim", simulate=simulate, shrink=shrink, coverage_points={}, shown=(), corpus=known, enough=1000
+            command="sim", simulate=simulate, shrink=shrink, coverage_points={}, shown=(), enough=1000
         )
         runs = (Run(seed, tmp_path, dict(enumerate(outcomes, 1)).get(seed, "passes")) for seed in count(1))
         code = Campaign(simulator, parser.parse_args(["--minutes", "1", *arguments])).run(runs)
@@ -116,15 +115,6 @@ def test_time_limit_aborts_shrinking_and_still_reports_the_failure(play):
     assert "  again: sim --seed 1\n  not shrunk" in said
 
 
-@pytest.mark.slow
-def test_one_new_seed_still_runs_after_the_time_limit_cuts_the_regression_seeds_short(play):
-    code, said, begun = play([], "--jobs", "2", corpus=["is slow", "fails", "uses up the time", "passes"])
-    assert (code, begun) == (1, {101, 102, 103, 1})
-    assert "seed 102 violates S1" in said
-    assert "too short to repeat 3 of 4 runs" in said
-    assert said.splitlines()[-1].startswith("1 seeds, ")
-
-
 def test_a_worker_that_dies_is_reported_with_its_seed(play):
     code, said, begun = play(["passes", "dies"])
     assert (code, begun) == (2, {1, 2})
@@ -151,20 +141,14 @@ def shorten_the_hang_limit_while_a_seed_runs(monkeypatch, folder, seed):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("outcomes", "corpus", "seed"),
-    [
-        (["passes", "blocks"], [], 2),
-        (["passes", "spins"], [], 2),
-        (["passes", "yields"], [], 2),
-        (["blocks"], [], 1),
-        ([], ["blocks"], 101),
-    ],
+    ("outcomes", "seed"),
+    [(["passes", "blocks"], 2), (["passes", "spins"], 2), (["passes", "yields"], 2), (["blocks"], 1)],
 )
 def test_hanging_seed_is_reported_with_a_reproduction_command_and_exit_code_1(
-    play, monkeypatch, tmp_path, outcomes, corpus, seed
+    play, monkeypatch, tmp_path, outcomes, seed
 ):
     shorten_the_hang_limit_while_a_seed_runs(monkeypatch, tmp_path, seed)
-    code, said, _ = play(outcomes, corpus=corpus)
+    code, said, _ = play(outcomes)
     assert code == 1
     assert f"seed {seed} hangs" in said
     assert f"again: sim --seed {seed}\n" in said

@@ -6,6 +6,7 @@ import pytest
 
 from rafttest.__main__ import main
 from rafttest.cli import sim, sim_host
+from tests.simulators.service import __main__ as service
 
 
 @pytest.mark.long
@@ -18,16 +19,16 @@ from rafttest.cli import sim, sim_host
         ("sim-host", 1),
         ("sim-host --machine rafttest.host_sim.application:Ledger", 0),
         ("sim-host --without crash", 0),
-        ("sim-host --parts", 1),
-        ("sim-host --parts --without crash", 0),
+        ("service", 1),
+        ("service --without crash", 0),
     ],
 )
 def test_missed_point_is_printed_on_a_terminal_and_fails_only_a_full_search(command, code, monkeypatch, capsys):
-    for module, corpus in (sim, "CORPUS"), (sim_host, "HOST_CORPUS"):
-        monkeypatch.setattr(module, corpus, ())
-        monkeypatch.setattr(module, "_ENOUGH", 1)
+    for module, name in (sim, "_ENOUGH"), (sim_host, "_ENOUGH"), (service, "ENOUGH"):
+        monkeypatch.setattr(module, name, 1)
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
-    assert main([*command.split(), "--minutes", "10", "--runs", "1", "--until", "2"]) == code
+    words = [*command.split(), "--minutes", "10", "--runs", "1", "--until", "2"]
+    assert (service.main(words[1:]) if words[0] == "service" else main(words)) == code
     printed = capsys.readouterr().out
     assert "not seen: " in printed
     assert "; 0 violations; " in printed

@@ -1,4 +1,4 @@
-"""The regression corpus: runs that once violated an invariant. Each long search starts with them, and each has a test.
+"""The regression corpus: runs that once violated an invariant.
 
 A seed gives the same schedule only until the generator changes. So faults that were added later are disabled for an old
 seed, which keeps its schedule the same. Other tests check each fault directly:

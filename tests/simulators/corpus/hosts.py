@@ -1,5 +1,4 @@
-"""Regression seeds for the host simulator: each violates an invariant if a fixed bug returns. Long runs start with
-them.
+"""Regression seeds for the host simulator: each violates an invariant if a fixed bug returns.
 
 A seed keeps its options and fault kinds, but its schedule changes whenever the host or the generator does. Each bug is
 therefore also a mutant in `tests/mutants`, against which other seeds are tried.

@@ -1,11 +1,13 @@
-"""The regression seeds of `rafttest.sim.core.corpus` pass."""
+"""The seeds that once failed pass."""
 
 from __future__ import annotations
 
 import pytest
 
-from rafttest.sim.core.corpus import CORPUS, Case
+from rafttest.host_sim.seeded_run import simulate
 from rafttest.sim.core.run import run
+from tests.simulators.corpus.core import CORPUS, Case
+from tests.simulators.corpus.hosts import HOST_CORPUS, HostCase
 
 
 @pytest.mark.long
@@ -13,3 +15,9 @@ from rafttest.sim.core.run import run
 @pytest.mark.parametrize("case", CORPUS, ids=lambda case: case.run.arguments())
 def test_regression_seeds_violate_no_invariant(case: Case) -> None:
     assert run(case.run.seed, options=case.run.options()).violation is None
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("case", HOST_CORPUS, ids=lambda case: case.run.arguments())
+def test_regression_seeds_of_hosts_violate_no_invariant(case: HostCase) -> None:
+    assert simulate(case.run).violation is None

@@ -1,6 +1,6 @@
 """Tests identically configured replicas of a service, and their operator, under simulated faults.
 
-This is `rafttest sim-host --replicas`, one of pyraft's own tests, and not for users. One seed decides everything.
+This is `python -m tests.simulators.deployment`. One seed decides everything.
 
     run             one seed from beginning to end
     options         what a seed decides

@@ -1,4 +1,4 @@
-"""The invariants of `rafttest sim-host --replicas` hold, and each of them detects a planted bug."""
+"""The invariants of `python -m tests.simulators.deployment` hold, and each of them detects a planted bug."""
 
 import errno
 import re
@@ -17,7 +17,7 @@ from pyraft.service.cluster.bootstrap import Template
 from pyraft.service.server import token_floor
 from pyraft.service.server.node import Node
 from pyraft.service.statemachine.machine import Machine
-from rafttest.__main__ import main
+from tests.simulators.deployment.__main__ import main
 from tests.simulators.deployment.invariants import LAWS, Exemption
 from tests.simulators.deployment.options import FAULTS
 from tests.simulators.deployment.run import ReplicasRun, simulate
@@ -240,7 +240,7 @@ def test_no_invariant_breaks_when_a_cluster_rejects_a_replicas_data_volume_and_r
 
 @pytest.mark.checkout
 def test_situations_exempt_from_invariants_match_those_that_the_deployment_docs_call_undetectable():
-    manual = (Path(__file__).parents[4] / "docs" / "deploying.md").read_text()
+    manual = (Path(__file__).parents[3] / "docs" / "deploying.md").read_text()
     needs_two_deployments = "Whether a joiner is meant for this cluster."
     items = set(re.findall(r"^- \*\*(Whether .+?)\*\*", manual, re.MULTILINE))
     assert items == {needs_two_deployments, *(one.value for one in Exemption)}
@@ -254,9 +254,9 @@ def test_same_seed_gives_the_same_trace_hash():
     assert first.trace_hash == second.trace_hash
 
 
-def test_sim_host_refuses_to_disable_an_unknown_fault(capsys):
+def test_command_refuses_to_disable_an_unknown_fault(capsys):
     with pytest.raises(SystemExit):
-        main(["sim-host", "--replicas", "--without", "rain"])
+        main(["--without", "rain"])
     assert "expected some of crash" in capsys.readouterr().err
 
 

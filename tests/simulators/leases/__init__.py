@@ -1,6 +1,6 @@
 """Tries every order of a few events in a small group of real nodes, and looks for a broken lease.
 
-This is `rafttest lease-search`, one of pyraft's own tests, and not for users.
+This is `python -m tests.simulators.leases`.
 
     starts   the states that a search begins from, each reached by a script
     group    three nodes, the messages between them, and every event that may come next

@@ -1,4 +1,4 @@
-"""`python -m rafttest lease-search`: look for a broken lease in every order of a few events.
+"""`python -m tests.simulators.leases`: look for a broken lease in every order of a few events.
 
 Each search has one initial state, one set of options and a limit on rare events. It goes as deep as --states allows.
 The output shows the depth, the number of states, and the shortest sequence of events that breaks a lease, if there is
@@ -11,7 +11,7 @@ import argparse
 import os
 import sys
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import Future, ProcessPoolExecutor, as_completed
 from typing import Final, NamedTuple
 
@@ -47,9 +47,9 @@ class Task(NamedTuple):
         return f"n={self.election_tick} {self.variant:12} {self.start:15} {self.budget:18}"
 
 
-def add_parser(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    parser = commands.add_parser("lease-search", help="search for broken leases", description=__doc__)
-    parser.set_defaults(run=run)
+def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
+    """Parse the command line."""
+    parser = argparse.ArgumentParser(prog="python -m tests.simulators.leases", description=__doc__)
     add = parser.add_argument
     add(
         "--states",
@@ -101,6 +101,7 @@ def add_parser(commands: argparse._SubParsersAction[argparse.ArgumentParser]) ->
         help="turn off this Config option, to see whether a lease breaks without it",
     )
     add("--jobs", type=int, default=os.cpu_count() or 1, help="number of worker processes")
+    return parser.parse_args(arguments)
 
 
 def tasks(options: argparse.Namespace) -> Iterator[Task]:
@@ -122,8 +123,9 @@ def tasks(options: argparse.Namespace) -> Iterator[Task]:
                         )
 
 
-def run(options: argparse.Namespace) -> int:
+def main(arguments: Sequence[str] | None = None) -> int:
     """Run the searches, print each result as it arrives, and return the exit code."""
+    options = parse(arguments)
     todo = list(tasks(options))
     if not todo or options.states < 1 or options.depth < 1:
         why = "--states and --depth must be at least 1" if todo else "that --budget does not fit that --variant"

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import argparse
 from itertools import product
 
 import pytest
@@ -10,9 +9,8 @@ import pytest
 from pyraft import COMPILED, Role
 from pyraft.core.rules import transitions
 from pyraft.core.rules.raft import Raft
-from rafttest.__main__ import main
-from rafttest.cli.lease_search import BUDGETS, add_parser, tasks
 from tests.simulators.leases import clock
+from tests.simulators.leases.command import BUDGETS, main, parse, tasks
 from tests.simulators.leases.group import IDS, GroupState, Move, act, decoded, events
 from tests.simulators.leases.key import key
 from tests.simulators.leases.search import broken, search
@@ -222,21 +220,15 @@ def test_model_checker_does_not_treat_followers_with_different_options_as_interc
 # The command
 
 
-def parsed(*arguments: str) -> argparse.Namespace:
-    parser = argparse.ArgumentParser()
-    add_parser(parser.add_subparsers())
-    return parser.parse_args(["lease-search", *arguments])
-
-
 def test_default_search_covers_every_combination_of_start_state_and_node_options() -> None:
-    every = list(tasks(parsed()))
+    every = list(tasks(parse([])))
     assert {(task.variant, task.start) for task in every} == set(product(VARIANTS, STARTS))
     assert {task.budget for task in every} == set(BUDGETS)
 
 
 def test_lease_search_command_exits_0_and_reports_no_broken_lease(capsys: pytest.CaptureFixture[str]) -> None:
     few = ["--states", "50", "--election-tick", "3", "--variant", "defaults", "--start", "quiet", "--jobs", "1"]
-    assert main(["lease-search", *few]) == 0
+    assert main(few) == 0
     assert "0 found a broken lease" in capsys.readouterr().out
 
 
@@ -246,16 +238,14 @@ def test_lease_search_command_exits_0_and_reports_no_broken_lease(capsys: pytest
 def test_arguments_that_leave_nothing_to_search_exit_2(
     arguments: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert main(["lease-search", *arguments]) == 2
+    assert main(arguments) == 2
     assert "nothing would be searched" in capsys.readouterr().err
 
 
 @pytest.mark.long
 def test_lease_search_command_prints_the_violating_schedule_and_exits_1(capsys: pytest.CaptureFixture[str]) -> None:
     arguments = ["--states", "60000", "--election-tick", "3", "--variant", "defaults", "--start", "quiet"]
-    code = main(
-        ["lease-search", *arguments, "--budget", "two campaigns", "--off", "lease_outlives_term", "--jobs", "1"]
-    )
+    code = main([*arguments, "--budget", "two campaigns", "--off", "lease_outlives_term", "--jobs", "1"])
     told = capsys.readouterr().out
     assert code == 1
     assert "BROKEN" in told

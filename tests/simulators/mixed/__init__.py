@@ -1,6 +1,6 @@
 """Runs Raft groups that mix pyraft and etcd/raft nodes, with seeded random faults.
 
-This implements `rafttest mixed`, one of pyraft's own tests. It is not public API.
+This is `python -m tests.simulators.mixed`.
 
     peer          the common interface to a node of either library
     python_node   a pyraft node

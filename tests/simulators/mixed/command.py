@@ -1,4 +1,4 @@
-"""`python -m rafttest mixed`: test clusters that mix pyraft and etcd/raft nodes.
+"""`python -m tests.simulators.mixed`: test clusters that mix pyraft and etcd/raft nodes.
 
 Each seed runs one cluster with random faults, and checks every invariant at each event. At the end there must be a
 leader, a write must commit, reads must be answered, and all states must be equal. The exit code is 0 if no invariant
@@ -28,9 +28,9 @@ from tests.simulators.mixed.run import MixedResult, run
 _PORTION: Final = 10
 
 
-def add_parser(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    parser = commands.add_parser("mixed", help="test clusters that mix pyraft and etcd/raft nodes", description=__doc__)
-    parser.set_defaults(run=run_command)
+def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
+    """Parse the command line."""
+    parser = argparse.ArgumentParser(prog="python -m tests.simulators.mixed", description=__doc__)
     add = parser.add_argument
     add("--seed", type=int, default=1, help="the first seed (default: 1)")
     add("--runs", type=_positive, default=50, help="number of seeds for each etcd/raft release (default: 50)")
@@ -42,6 +42,7 @@ def add_parser(commands: argparse._SubParsersAction[argparse.ArgumentParser]) ->
         help="test only this etcd/raft release (default: all)",
     )
     add("--jobs", type=_positive, default=os.cpu_count() or 1, help="number of worker processes")
+    return parser.parse_args(arguments)
 
 
 def _positive(text: str) -> int:
@@ -51,9 +52,9 @@ def _positive(text: str) -> int:
     return number
 
 
-def run_command(options: argparse.Namespace) -> int:
+def main(arguments: Sequence[str] | None = None) -> int:
     """Run the seeds, print the coverage counts, and return the exit code."""
-    is_good = True
+    options, is_good = parse(arguments), True
     with tempfile.TemporaryDirectory() as folder:
         for release in options.library or RELEASES:
             try:
@@ -107,4 +108,4 @@ def _tell(release: str, result: MixedResult) -> None:
     for line in result.recent:
         print(f"    {line}")
     print(f"{release}: seed {result.seed} violates an invariant: {result.broken}")
-    print(f"    again: python -m rafttest mixed --library {release} --seed {result.seed} --runs 1")
+    print(f"    again: python -m tests.simulators.mixed --library {release} --seed {result.seed} --runs 1")

@@ -41,8 +41,6 @@ def build(folder: str, release: str) -> str:
     go = shutil.which("go")
     if go is None:
         raise NoReferenceError("skipped: a mixed group needs Go, and there is no `go` on the path", 0)
-    if not (SOURCES / "go.mod").is_file():
-        raise NoReferenceError("skipped: a mixed group needs its Go program, which only a source checkout has", 0)
     program = str(Path(folder) / f"mixed-{release}.exe")
     command = [go, "build", "-C", str(SOURCES), *RELEASES[release], "-o", program, "."]
     done = subprocess.run(command, check=False, capture_output=True, text=True)

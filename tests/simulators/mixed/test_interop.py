@@ -17,10 +17,9 @@ from raftpb.codec import encode_conf_change_v2
 from raftpb.confchange import ConfChangeV2, parse_changes
 from raftpb.enums import ENTRY_CONF_CHANGE_V2
 from raftpb.message import ConfState, Entry, HardState, Snapshot, SnapshotMetadata
-from rafttest.__main__ import main
-from rafttest.cli import mixed
-from rafttest.etcd.compare import NoReferenceError
+from tests.simulators.mixed import command as mixed
 from tests.simulators.mixed import go_process
+from tests.simulators.mixed.command import main
 from tests.simulators.mixed.coverage import ENOUGH, unseen
 from tests.simulators.mixed.go_process import RELEASES, GoNode, GoProcess, GoProcessError, build
 from tests.simulators.mixed.group import Group
@@ -84,7 +83,7 @@ def test_the_same_seed_gives_the_same_run(process: GoProcess, programs: dict[str
 @pytest.mark.long
 @needs_go
 def test_mixed_runs_do_not_depend_on_the_python_hash_seed() -> None:
-    line = [sys.executable, "-m", "rafttest", "mixed", "--library", "v3.7.0", "--runs", "2", "--jobs", "1"]
+    line = [sys.executable, "-m", "tests.simulators.mixed", "--library", "v3.7.0", "--runs", "2", "--jobs", "1"]
     root = Path(__file__).parents[3]
     told = [
         subprocess.run(
@@ -123,7 +122,7 @@ def test_using_a_killed_etcd_process_raises_go_process_error_that_names_the_call
 @pytest.mark.long
 @needs_go
 def test_mixed_command_prints_the_number_of_groups_and_failures(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["mixed", "--library", "v3.7.0", "--runs", "3", "--jobs", "1"]) == 0
+    assert main(["--library", "v3.7.0", "--runs", "3", "--jobs", "1"]) == 0
     told = capsys.readouterr().out
     assert "v3.7.0: 3 groups" in told
     assert "0 failures" in told
@@ -138,10 +137,10 @@ def test_violation_is_printed_with_the_command_that_reproduces_it(
         broken = replace(run(process, 1), broken="one leader: made up")
     monkeypatch.setattr(mixed, "ProcessPoolExecutor", _InThisProcess)
     monkeypatch.setattr(mixed, "play", lambda *_: [broken])
-    assert main(["mixed", "--library", "v3.7.0", "--runs", "1"]) == 1
+    assert main(["--library", "v3.7.0", "--runs", "1"]) == 1
     told = capsys.readouterr().out
     assert "seed 1 violates an invariant: one leader: made up" in told
-    assert "again: python -m rafttest mixed --library v3.7.0 --seed 1 --runs 1" in told
+    assert "again: python -m tests.simulators.mixed --library v3.7.0 --seed 1 --runs 1" in told
 
 
 @pytest.mark.long
@@ -153,7 +152,7 @@ def test_mixed_command_exits_1_if_a_required_scenario_never_occurs_in_a_large_nu
         one = run(process, 1)
     monkeypatch.setattr(mixed, "ProcessPoolExecutor", _InThisProcess)
     monkeypatch.setattr(mixed, "play", lambda _program, _release, seeds: [one] * len(seeds))
-    assert main(["mixed", "--library", "v3.7.0", "--runs", str(ENOUGH)]) == 1
+    assert main(["--library", "v3.7.0", "--runs", str(ENOUGH)]) == 1
     assert "v3.7.0: not reached: " in capsys.readouterr().out
 
 
@@ -166,7 +165,7 @@ def test_scenarios_that_never_occurred_are_listed_separately_for_each_raft_libra
 @pytest.mark.parametrize("number", ["0", "-3"])
 def test_mixed_command_refuses_a_run_count_below_one(number: str, capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit):
-        main(["mixed", "--runs", number])
+        main(["--runs", number])
     assert f"expected at least 1, got {number}" in capsys.readouterr().err
 
 
@@ -185,19 +184,8 @@ def test_mixed_command_is_skipped_with_a_message_without_go(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(shutil, "which", lambda _: None)
-    assert main(["mixed"]) == 0
+    assert main([]) == 0
     assert capsys.readouterr().out.startswith("skipped: a mixed group needs Go")
-
-
-def test_mixed_command_is_skipped_and_says_it_needs_a_checkout_if_the_go_sources_are_missing(
-    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
-    monkeypatch.setattr(shutil, "which", lambda _: "go")
-    monkeypatch.setattr(go_process, "SOURCES", tmp_path)
-    with pytest.raises(NoReferenceError, match="only a source checkout has"):
-        build(str(tmp_path), "v3.7.0")
-    assert main(["mixed"]) == 0
-    assert capsys.readouterr().out.startswith("skipped: a mixed group needs its Go program")
 
 
 # Groups that owe something at the end, of this library alone

@@ -1,7 +1,7 @@
 """Tests the keys, tables, locks and jobs of `pyraft.service` under simulated faults.
 
-This is `rafttest sim-host --parts`, one of pyraft's own tests, and not for users. Real nodes and clients run on the
-virtual cluster of `rafttest.service`. One seed decides everything.
+This is `python -m tests.simulators.service`. Real nodes and clients run on the virtual cluster of `rafttest.service`.
+One seed decides everything.
 
     run                 one seed from beginning to end
     options             what a seed decides

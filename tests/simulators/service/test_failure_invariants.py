@@ -1,4 +1,4 @@
-"""Each invariant of `rafttest sim-host --parts` about failing commands detects a planted bug."""
+"""Each invariant of `python -m tests.simulators.service` about failing commands detects a planted bug."""
 
 from itertools import count, islice
 

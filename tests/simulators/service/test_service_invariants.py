@@ -1,4 +1,4 @@
-"""The invariants of `rafttest sim-host --parts` hold, and each of them detects a planted bug."""
+"""The invariants of `python -m tests.simulators.service` hold, and each of them detects a planted bug."""
 
 import asyncio
 import subprocess
@@ -509,7 +509,7 @@ def test_service_simulation_passes_with_the_same_trace_hash_from_python_and_from
     result = simulate(PartsRun(3, until=30))
     assert result.violation is None
     assert result.counts.keys() >= {"locks held", "turns", "keys expired"}
-    command = [sys.executable, "-m", "rafttest", "sim-host", "--parts", "--seed", "3", "--until", "30"]
+    command = [sys.executable, "-m", "tests.simulators.service", "--seed", "3", "--until", "30"]
     done = subprocess.run(command, capture_output=True, text=True, check=True)
     assert (f"trace {result.trace_hash}\n" in done.stdout, done.stderr) == (True, "")
 

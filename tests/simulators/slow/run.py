@@ -26,11 +26,12 @@ from pyraft.host import (
     serve_clients,
 )
 from pyraft.host.base.requests import Batch, decode_entry
-from rafttest.host_sim.slow.plan import Plan
-from rafttest.host_sim.slow.system import BusyLoop, ShapedNetwork
 from rafttest.seeds.violation import Violation
+from rafttest.virtual.busy_loop import BusyLoop
 from rafttest.virtual.host_machine import make_system
 from rafttest.virtual.machine import VirtualMachine
+from tests.simulators.slow.network import ShapedNetwork
+from tests.simulators.slow.plan import Plan
 
 T = TypeVar("T")
 
@@ -39,7 +40,7 @@ LAWS: Final = {
     "H21": "On average, retries put at most three copies of a request into the log, plus one for each new term.",
     "H22": "Writes and reads complete on every member, and through a `Client`, if the caller waits long enough.",
 }
-"""Checked in addition to H2, H3, H4 and H8 of `rafttest.host_sim.checker.invariants`."""
+"""Checked in addition to H2, H3, H4 and H8 of `tests.simulators.invariants.hosts`."""
 
 _WAIT_SECONDS: Final = 300.0
 """Timeout of each call."""

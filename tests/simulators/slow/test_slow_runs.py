@@ -6,10 +6,12 @@ import pytest
 
 from pyraft.host.replica.leading import election_clock, transfers
 from pyraft.host.replica.requests import retries
-from rafttest.host_sim.seeded_run import SeededRun, simulate
-from rafttest.host_sim.slow import run
-from rafttest.host_sim.slow.plan import Plan
-from rafttest.host_sim.slow.run import run_plan
+from rafttest.seeds.seed import Seed
+from tests.simulators.slow import run
+from tests.simulators.slow.__main__ import main
+from tests.simulators.slow.plan import Plan
+from tests.simulators.slow.run import run_plan
+from tests.simulators.slow.seeds import simulate
 
 ALL = (1, 2, 3)
 SLOW_DISKS = Plan(sync_seconds=dict.fromkeys(ALL, 1.2), burst=4)
@@ -71,16 +73,9 @@ def test_simulator_detects_an_election_that_never_ends_on_slow_disks(monkeypatch
 
 
 @pytest.mark.slow
-def test_seed_run_twice_with_the_slow_flag_gives_the_same_trace_hash() -> None:
-    one = SeededRun(20, is_slow=True)
-    assert one.arguments() == "--seed 20 --slow"
-    first, second = simulate(one), simulate(one)
-    assert first
-    assert first.trace_hash == second.trace_hash
-
-
-def test_seed_run_with_the_slow_flag_keeps_its_usual_fault_types_and_gains_more() -> None:
-    plain, slow = SeededRun(18).options(), SeededRun(18, is_slow=True).options()
-    assert plain.faults.keys() < slow.faults.keys()
-    assert not SeededRun(18, is_slow=True).is_only_slow
-    assert not SeededRun(20, until=30, is_slow=True).is_only_slow
+def test_command_prints_the_trace_hash_of_its_seed(capsys) -> None:
+    result = simulate(Seed(20))
+    assert result.violation is None
+    assert result.counts["requests acknowledged"] > 0
+    assert main(["--seed", "20"]) == 0
+    assert f"trace {result.trace_hash}\n" in capsys.readouterr().out

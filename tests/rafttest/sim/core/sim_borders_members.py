@@ -27,8 +27,8 @@ from raftpb.enums import (
 )
 from raftpb.message import ConfState, HardState, Message, Snapshot, SnapshotMetadata
 from rafttest.sim.core.checker.clients import check_kept, check_linearizable
-from rafttest.sim.core.checker.determinism import check_repeats
 from rafttest.sim.core.checker.safety import check_succession
+from tests.simulators.invariants.determinism import check_repeats
 
 # S13 to S15: messages, members
 

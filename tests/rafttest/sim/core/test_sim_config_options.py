@@ -17,11 +17,11 @@ import rafttest.sim.core
 from pyraft import Config, MemoryStorage, RawNode
 from pyraft.core.types import LEASE_BASED, SAFE
 from raftpb.message import ConfState, Entry, HardState, Snapshot, SnapshotMetadata
-from rafttest.sim.core.checker.invariants import LAWS
 from rafttest.sim.core.cluster.disk import WRITE, SimDisk, SimDiskError
 from rafttest.sim.core.draw import draw
 from rafttest.sim.core.options import KNOBS_OFF, LEASE_KNOBS_OFF, Options, config_of, invariants_off
 from rafttest.sim.core.run import run
+from tests.simulators.invariants.core import LAWS
 
 SIM = Path(rafttest.sim.core.__path__[0])
 

@@ -32,8 +32,8 @@ from raftpb.enums import (
 from raftpb.message import ConfState, Message, Snapshot, SnapshotMetadata
 from rafttest.seeds.violation import Violation
 from rafttest.sim.core.checker import liveness, oracle
-from rafttest.sim.core.checker.invariants import LAWS
 from rafttest.sim.core.checker.liveness import Question, View, check_idle
+from tests.simulators.invariants.core import LAWS
 
 FILLED_BY = (sim_borders_logs, sim_borders_members, sim_borders_liveness)
 """Modules that note their borders when they are imported."""

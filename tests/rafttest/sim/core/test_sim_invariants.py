@@ -15,8 +15,6 @@ import rafttest
 from raftpb.enums import MSG_HEARTBEAT
 from raftpb.message import Message
 from rafttest.seeds.violation import Violation
-from rafttest.sim.core.checker import invariants
-from rafttest.sim.core.checker.invariants import LAWS
 from rafttest.sim.core.cluster.disk import READ, SimDisk, SimDiskError
 from rafttest.sim.core.cluster.frame import encode_frame
 from rafttest.sim.core.cluster.network import Envelope
@@ -24,6 +22,8 @@ from rafttest.sim.core.draw import draw
 from rafttest.sim.core.load.nemesis import Nemesis, add_node
 from rafttest.sim.core.load.workload import Workload
 from rafttest.sim.core.simulation import Simulation
+from tests.simulators.invariants import core as invariants
+from tests.simulators.invariants.core import LAWS
 
 ROOT = Path(__file__).parents[4]
 NAME = re.compile(r"""["']([A-Z]\d+)["']""")

@@ -15,9 +15,9 @@ from rafttest.linearizability import Get, Operation, Put
 from rafttest.seeds.violation import Violation
 from rafttest.sim.core.checker import liveness
 from rafttest.sim.core.checker.clients import KvOperation, check_kept, check_linearizable
-from rafttest.sim.core.checker.determinism import check_repeats
 from rafttest.sim.core.checker.liveness import FollowerView, Question, Seen, View, Watch, check_idle, prove_end, within
 from rafttest.sim.core.cluster.state_machine import KvRequest, Machine, Machines, decode
+from tests.simulators.invariants.determinism import check_repeats
 
 THREE = ConfState((1, 2, 3))
 FOLLOWER, LEADER = Role.StateFollower, Role.StateLeader

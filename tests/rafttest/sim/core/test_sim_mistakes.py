@@ -26,7 +26,6 @@ from raftpb.enums import (
 )
 from rafttest.seeds.violation import Violation
 from rafttest.sim.core.checker import oracle
-from rafttest.sim.core.checker.determinism import check_repeats
 from rafttest.sim.core.cluster import frame, log_file, ready_driver
 from rafttest.sim.core.cluster.disk import SimDisk
 from rafttest.sim.core.cluster.node import SimNode
@@ -36,6 +35,7 @@ from rafttest.sim.core.draw import draw
 from rafttest.sim.core.options import WIPED, faults_of, without
 from rafttest.sim.core.run import run
 from rafttest.sim.core.schedule import TICK
+from tests.simulators.invariants.determinism import check_repeats
 
 pytestmark = pytest.mark.slow
 

@@ -15,12 +15,12 @@ from rafttest.__main__ import main
 from rafttest.cli import sim
 from rafttest.seeds.violation import Violation
 from rafttest.sim.core.checker.coverage_points import COVERAGE_POINTS
-from rafttest.sim.core.checker.determinism import check_repeats
 from rafttest.sim.core.cluster.disk import READ, SYNC, WRITE, SimDisk
 from rafttest.sim.core.draw import draw
 from rafttest.sim.core.options import HAPPENINGS, faults_of
 from rafttest.sim.core.run import SimResult, run
 from rafttest.sim.core.shrink import Run, Shrinker
+from tests.simulators.invariants.determinism import check_repeats
 
 SEEDS = range(1, 21)
 
@@ -184,7 +184,6 @@ def test_parallel_jobs_print_the_same_results_as_one_job(capsys: pytest.CaptureF
 def test_timed_sim_command_exits_1_for_unexercised_scenarios_only_after_a_minimum_number_of_seeds(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(sim, "CORPUS", ())
     assert main(["sim", "--minutes", "0.001", "--until", "20"]) == 0, "so few seeds owe nothing"
     capsys.readouterr()
     monkeypatch.setattr(sim, "_ENOUGH", 1)
