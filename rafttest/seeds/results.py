@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from pyraft import __version__
 from pyraft.user_input import InputError, parse_json, read_lines
 from rafttest.trace.rewrite import replace_file
 
@@ -74,7 +75,10 @@ class Results:
 
 
 def current_commit() -> str:
-    """Return the git commit of these sources plus a hash of any uncommitted changes, or "unknown"."""
+    """Return the git commit of these sources plus a hash of any uncommitted changes, or "unknown", and the release.
+
+    An installed pyraft has no commit of its own, so only its release shows an upgrade.
+    """
 
     def ask(*words: str) -> bytes:
         return subprocess.run(["git", *words], cwd=Path(__file__).parent, capture_output=True, check=True).stdout
@@ -84,5 +88,5 @@ def current_commit() -> str:
         if commit.endswith("-dirty"):
             commit += f"-{hashlib.blake2b(ask('diff', 'HEAD'), digest_size=4).hexdigest()}"
     except (OSError, subprocess.CalledProcessError):
-        return "unknown"
-    return commit
+        commit = "unknown"
+    return f"{commit} of {__version__}"

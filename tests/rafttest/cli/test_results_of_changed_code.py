@@ -9,6 +9,8 @@ from pathlib import Path
 import pytest
 
 import rafttest
+from rafttest.__main__ import main
+from rafttest.seeds import results
 
 pytestmark = pytest.mark.long
 
@@ -101,3 +103,15 @@ def test_seed_whose_stored_result_has_no_code_hash_is_rerun_and_the_old_result_i
     file.write_text(f"{old}\n")
     assert simulate(tmp_path, "sim-host", "--machine", "mine:Mine")[0] == 0
     assert file.read_text().splitlines() == [old, json.dumps(stored)]
+
+
+def test_stored_seed_is_rerun_after_an_upgrade_of_an_installed_pyraft(tmp_path, monkeypatch, capsys):
+    def said():
+        assert main(["sim", "--seed=1", "--until=1", f"--results={tmp_path / 'seeds.jsonl'}"]) == 0
+        return capsys.readouterr().out
+
+    monkeypatch.setenv("PATH", str(tmp_path))  # Without git, there is no commit.
+    assert NOT_RUN not in said()
+    assert NOT_RUN in said()
+    monkeypatch.setattr(results, "__version__", "99.0.0")
+    assert NOT_RUN not in said()
