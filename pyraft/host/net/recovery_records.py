@@ -2,6 +2,13 @@
 
 A recovery begins a new history. A node that has heard of it takes no part in the old one, in the groups of which the
 recovered node is a member there. Other groups go on, and so does a group that has removed that node.
+
+The table is a JSON object. Each of these keys has a sorted array, and is absent if empty; 0.18 drops the last three:
+
+    dropped      the ids of the nodes that `recover --group` has removed from any group in this directory
+    left         the ids of the clusters that this node has left by a recovery of all groups
+    superseded   [group, former founding id] for each group that it has recovered by name
+    marks        [node, group] for each recovery without it that it has heard of; group 0 means all
 """
 
 from __future__ import annotations
