@@ -153,12 +153,31 @@ def test_untrusted_schema_can_still_use_dates(orders):
     assert orders.column("SELECT b FROM t") == ["2020-01-01"]
 
 
-def test_date_of_text_that_is_not_utf_8_names_its_way_out(orders, tmp_path):
-    sql = "SELECT date(CAST(x'ff' AS TEXT))"
+NOT_UTF_8 = "CAST(x'ff' AS TEXT)"
+
+
+def test_reader_of_a_date_that_is_not_utf_8_gets_the_way_out_and_the_state_goes_on(orders):
     orders.run("SELECT 1")
     with pytest.raises(sqlite3.OperationalError) as raised:
-        orders.column(sql)
+        orders.column(f"SELECT date({NOT_UTF_8})")
     assert "trusted_schema=OFF" in raised.value.__notes__[0]
+    assert orders.run("SELECT 1") == ""
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        f"SELECT date({NOT_UTF_8})",
+        "SELECT strftime(x'ff', 0) IS NULL",
+        f"SELECT time(column1) FROM (VALUES ('10:00'), ('11:00'), ({NOT_UTF_8}))",
+        f"CREATE TABLE t (a, b AS (date(a)) STORED); INSERT INTO t VALUES ({NOT_UTF_8})",
+        "CREATE TRIGGER t AFTER INSERT ON orders BEGIN SELECT julianday(new.item); END;"
+        f"INSERT INTO orders VALUES ({NOT_UTF_8})",
+    ],
+)
+def test_request_with_a_date_that_is_not_utf_8_gets_sqlites_result_or_none_at_all(orders, tmp_path, sql):
+    with pytest.raises(RuntimeError, match="not UTF-8.*trusted_schema=OFF"):
+        orders.run(sql)
 
     class Untrusting(Orders):
         def set_up_connection(self, connection):
@@ -166,6 +185,20 @@ def test_date_of_text_that_is_not_utf_8_names_its_way_out(orders, tmp_path):
 
     with closing(Untrusting(tmp_path / "other")) as other:
         assert other.run(sql) == ""
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        f"CREATE TABLE t (day CHECK (day IS date(day))); INSERT INTO t VALUES ({NOT_UTF_8})",
+        "SELECT date(Inverse(0))",
+        "SELECT date(inverse(column1)) FROM (VALUES (1), (1), (0))",
+    ],
+)
+def test_error_of_a_check_or_an_own_function_beside_a_date_only_fails_the_statement(orders, sql):
+    orders.connection.create_function("INVERSE", 1, lambda number: 1 / number)
+    assert orders.run(sql) == "user-defined function raised exception"
+    assert orders.run("SELECT 1") == ""
 
 
 @pytest.mark.parametrize("before", BEFORE.values(), ids=BEFORE)
@@ -281,6 +314,48 @@ def test_schema_of_a_saved_state_changes_rows_only_in_the_tables_that_it_creates
     orders.save(b"1")
     with closing(with_schema(later)(killed(tmp_path / "state", tmp_path / "killed"))) as restarted:
         assert restarted.column() == expected
+
+
+SEEDS = {
+    "execute": lambda db: db.execute("INSERT OR IGNORE INTO orders VALUES (?)", ("seed",)),
+    "executemany": lambda db: db.cursor().executemany("REPLACE INTO orders VALUES (?)", [("seed",)]),
+    "script": lambda db: db.executescript("BEGIN; DELETE FROM orders; INSERT INTO orders VALUES ('seed'); COMMIT"),
+}
+
+
+@pytest.mark.parametrize("seed", SEEDS.values(), ids=SEEDS)
+def test_row_of_set_up_connection_stays_deleted_after_a_capture_and_a_restart(tmp_path, seed, caplog):
+    class Seeded(Orders):
+        schema = ""
+
+        def set_up_connection(self, connection):
+            connection.executescript(f"{TABLE} CREATE TEMP TABLE mine (a); INSERT INTO mine VALUES (7)")
+            seed(connection)
+            connection.execute("PRAGMA foreign_keys = ON")
+
+    with closing(Seeded(tmp_path)) as orders:
+        assert orders.column() == ["seed"]
+        orders.run("UPDATE orders SET item = 'kept'")
+        orders.save(b"1")
+        with closing(orders.capture()) as captured, captured.reading() as connection:
+            assert connection.execute("SELECT item FROM orders").fetchall() == [("kept",)]
+    with closing(Seeded(tmp_path)) as orders:
+        assert orders.column() == ["kept"]
+        assert orders.column("SELECT a FROM mine") + orders.column("PRAGMA foreign_keys") == [7, 1]
+    assert "set_up_connection changes the table orders" in caplog.text
+
+
+def test_migration_in_set_up_connection_may_fill_the_column_that_it_adds(orders, tmp_path):
+    class Migrated(Orders):
+        schema = ""
+
+        def set_up_connection(self, connection):
+            if len(connection.execute("PRAGMA table_info(orders)").fetchall()) == 1:
+                connection.executescript("ALTER TABLE orders ADD loud; UPDATE orders SET loud = upper(item)")
+
+    orders.save(b"1")
+    with closing(Migrated(killed(tmp_path / "state", tmp_path / "killed"))) as migrated:
+        assert migrated.column("SELECT loud FROM orders") == ["FIRST"]
 
 
 def test_table_that_a_failed_start_has_created_gets_its_rows_at_the_next(tmp_path):
