@@ -12,15 +12,12 @@ import sys
 import threading
 from contextlib import suppress
 from ipaddress import ip_address
-from typing import Final
 
 from pyraft.util.arguments import check_type
 from pyraft.util.workers import THREAD_ADVICE, outlive
 
 Target = tuple[socket.AddressFamily, tuple[str | int, ...]]
 """An address family and a socket address."""
-
-_MAX_TARGETS: Final = 4
 
 
 class Resolver:
@@ -31,7 +28,7 @@ class Resolver:
         self._running: dict[tuple[str, int], asyncio.Future[list[Target]]] = {}
 
     async def resolve(self, host: str, port: int) -> list[Target]:
-        """Return one to four socket addresses for `host`. Raises OSError if it cannot be resolved."""
+        """Return the socket addresses of `host`, at least one. Raises OSError if it cannot be resolved."""
         with suppress(ValueError):
             number = ip_address(host)
             if number.version == 4:
@@ -61,6 +58,11 @@ class Resolver:
             done.exception()  # mark the error as retrieved: all waiters may be gone
 
 
+async def listening_target(host: str, port: int) -> Target:
+    """Return the socket address at which to listen for `host`, preferring IPv4. Raises OSError."""
+    return min(await Resolver(1).resolve(host, port), key=lambda target: target[0] != socket.AF_INET)
+
+
 def _look_up(result: asyncio.Future[list[Target]], host: str, port: int) -> None:
     found: list[Target] = []
     failure: Exception | None = None
@@ -72,7 +74,7 @@ def _look_up(result: asyncio.Future[list[Target]], host: str, port: int) -> None
     except UnicodeError as error:
         failure = OSError(f"cannot look up {host}: {error}")
     with suppress(RuntimeError):  # the loop may be closed
-        result.get_loop().call_soon_threadsafe(_settle, result, found[:_MAX_TARGETS], failure)
+        result.get_loop().call_soon_threadsafe(_settle, result, found, failure)
 
 
 def _settle(result: asyncio.Future[list[Target]], found: list[Target], failure: Exception | None) -> None:

@@ -14,7 +14,7 @@ from pyraft.net.limits import Limits
 from pyraft.net.open_ports import is_loopback
 from pyraft.net.problems import describe, report_crash
 from pyraft.net.quiet_log import QuietLog
-from pyraft.net.resolver import Resolver, Target, split_address
+from pyraft.net.resolver import Resolver, Target, listening_target, split_address
 from pyraft.net.streams import ProtocolFactory, StreamServer
 from pyraft.net.tls import TlsFiles, explain
 from pyraft.util import forks, native, open_files
@@ -22,6 +22,8 @@ from pyraft.util.system import System
 from pyraft.util.workers import outlive
 
 _BACKLOG: Final = 128
+_MAX_TARGETS: Final = 4
+"""How many addresses of a name share the handshake timeout."""
 _ACCEPT_AGAIN_SECONDS: Final = 0.5
 _TURNS_TO_OPEN: Final = 4
 """Maximum number of iterations that the event loop needs to take over a connected socket."""
@@ -66,7 +68,7 @@ class TcpStreams:
             address: The other node's address, as `host:port`.
             protocol_factory: A function without arguments that returns the asyncio protocol for the connection.
         """
-        *others, last = await self._resolver.resolve(*split_address(address))
+        *others, last = (await self._resolver.resolve(*split_address(address)))[:_MAX_TARGETS]
         for target in others:
             try:
                 async with asyncio.timeout(self._limits.handshake_seconds / (len(others) + 1)):
@@ -104,8 +106,7 @@ class TcpStreams:
             OSError: The address cannot be bound.
         """
         host, port = split_address(address)
-        targets = await Resolver(1).resolve(host, port)
-        family, place = min(targets, key=lambda target: target[0] != socket.AF_INET)
+        family, place = await listening_target(host, port)
         if self._check_address is not None:
             self._check_address(f"{place[0]}:{port}" if family == socket.AF_INET else f"[{place[0]}]:{port}")
         try:

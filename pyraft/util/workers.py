@@ -1,7 +1,7 @@
 """Workers: bounded thread pools for work that would block the event loop.
 
 Each kind of work has its own threads, so that a slow snapshot, for example, cannot delay log writes. DNS lookups have
-their threads in `pyraft.host.net`, and the log store has one in `pyraft.host.log.writer`.
+their threads in `pyraft.net.resolver`, and the log store has one in `pyraft.host.log.writer`.
 """
 
 from __future__ import annotations
@@ -9,9 +9,8 @@ from __future__ import annotations
 import asyncio
 import errno
 import threading
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 from concurrent.futures import CancelledError, Executor, ThreadPoolExecutor
-from contextlib import contextmanager
 from contextvars import copy_context
 from functools import cached_property, partial
 from typing import Any, Final, Protocol, TypeVar, cast
@@ -150,24 +149,9 @@ def _start_or_drop(executor: Executor | None, work: Callable[[], T]) -> asyncio.
         except RuntimeError as error:
             wanted.clear()
             refused: asyncio.Future[T] = asyncio.get_running_loop().create_future()
-            refused.set_exception(_no_thread(error, executor))
+            kind = _DefaultExecutorError if executor is None else OSError
+            refused.set_exception(kind(errno.EAGAIN, f"{error}; {THREAD_ADVICE}"))
             return refused
-
-
-@contextmanager
-def needing_thread() -> Iterator[None]:
-    """Raise OSError if the system refuses a thread in the block, as when asyncio looks up a host name."""
-    try:
-        yield
-    except RuntimeError as error:
-        if type(error) is not RuntimeError or _is_exiting():
-            raise
-        raise _no_thread(error, None) from error
-
-
-def _no_thread(error: RuntimeError, executor: Executor | None) -> OSError:
-    kind = _DefaultExecutorError if executor is None else OSError
-    return kind(errno.EAGAIN, f"{error}; {THREAD_ADVICE}")
 
 
 def _run(work: Callable[[], T]) -> T:

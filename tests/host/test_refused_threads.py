@@ -169,8 +169,7 @@ def test_client_that_gets_no_thread_to_look_up_a_name_says_so():
                 with no_new_threads(), pytest.raises(NotServedError, match=NAMES_THE_LIMIT):
                     await client.propose(b"a")
 
-    with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:  # uvloop has threads of its own.
-        runner.run(scenario())
+    run(scenario())
 
 
 def test_host_that_gets_no_thread_to_open_its_log_never_opens_it(tmp_path):

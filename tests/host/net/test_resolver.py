@@ -12,6 +12,7 @@ from dataclasses import replace
 import pytest
 from transport_hosts import QUICK, Host, heartbeat, hosts, listening, run, running, until
 
+from pyraft.host import Client
 from pyraft.net.limits import Limits
 from pyraft.net.resolver import Resolver, split_address
 
@@ -137,5 +138,26 @@ def test_a_hanging_connect_to_a_stale_dns_address_is_retried_soon_after_the_peer
             places.append(two.address)
             two.meet(1, one.address)
             await until(lambda: one.connected(2), seconds=8)
+
+    run(test())
+
+
+def test_a_client_reaches_the_last_of_many_addresses_of_a_name(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def test() -> None:
+        greeted = asyncio.Event()
+
+        async def note(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            greeted.set()
+            writer.close()
+
+        async with await asyncio.start_server(note, "127.0.0.1", 0) as server:
+            port = server.sockets[0].getsockname()[1]
+            found = [(socket.AF_INET6, 0, 0, "", ("::1", port, 0, 0))] * 5
+            found.append((socket.AF_INET, 0, 0, "", ("127.0.0.1", port)))
+            monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: found)
+            async with Client([f"nodes.example:{port}"]) as client:
+                reading = asyncio.ensure_future(client.read())
+                await greeted.wait()
+                reading.cancel()
 
     run(test())
