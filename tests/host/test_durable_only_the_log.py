@@ -176,7 +176,7 @@ def test_reader_of_a_date_that_is_not_utf_8_gets_the_way_out_and_the_state_goes_
     ],
 )
 def test_request_with_a_date_that_is_not_utf_8_gets_sqlites_result_or_none_at_all(orders, tmp_path, sql):
-    with pytest.raises(RuntimeError, match="not UTF-8.*trusted_schema=OFF"):
+    with pytest.raises(RuntimeError, match=r"not UTF-8.*trusted_schema=OFF"):
         orders.run(sql)
 
     class Untrusting(Orders):
