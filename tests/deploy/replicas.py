@@ -1,4 +1,4 @@
-"""The files of examples/deploy as processes on this machine, with the application of docs/service/fastapi.md.
+"""The files of examples/deploy as processes on this machine, with the application of docs/service/guide.md.
 
 Environments, commands and probes are read from the files. Only what cannot exist here is replaced:
 
@@ -83,7 +83,7 @@ class Replicas(Supervisor):
         self.acknowledged = {}
         self.worker = None
         for name in ("data.py", "shop.py", "web.py"):
-            (folder / name).write_text(code_of("docs/service/fastapi.md", name))
+            (folder / name).write_text(code_of("docs/service/guide.md", name))
         shutil.copy(DEPLOY / "backup.sh", folder)
         self.backups = folder / "backups"
         self.backups.mkdir()

@@ -383,7 +383,7 @@ def test_dockerfile_copies_only_existing_files_and_does_not_run_as_root():
     assert {"raftpb", "pyraft", "rafttest", "examples", "setup.py", "c_passes.py", "pyproject.toml"} <= set(of_checkout)
     assert all((ROOT / name).exists() for name in of_checkout)
     (of_guide,) = re.findall(r"^COPY --chown=shop (.+) \S+$", text, re.M)
-    assert all(code_of("docs/service/fastapi.md", name) for name in of_guide.split())
+    assert all(code_of("docs/service/guide.md", name) for name in of_guide.split())
     assert "\nCOPY backup.sh ./\n" in text
     pod = resources("kubernetes.yaml")["StatefulSet", "shop"]["spec"]["template"]["spec"]
     assert re.findall(r"^USER (.+)", text, re.M) == [str(pod["securityContext"]["runAsUser"])] != ["0"]

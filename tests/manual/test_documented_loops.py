@@ -26,7 +26,7 @@ from raftpb import ConfChange, ConfChangeType, ConfState, Entry, EntryType, Snap
 
 README = Path(__file__).parents[2] / "README.md"
 READY = README.parent / "docs" / "ready.md"
-FIRST_TABLES = READY.parent / "service" / "first-tables.md"
+FIRST_TABLES = READY.parent / "service" / "guide.md"
 SNAPSHOTS = READY.with_name("snapshots.md")
 SHORT_LOOPS = READY.with_name("short-loops.md")
 NAMES = {name: getattr(package, name) for package in (pyraft, raftpb) for name in package.__all__}

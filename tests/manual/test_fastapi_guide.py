@@ -1,4 +1,4 @@
-"""Follows docs/service/fastapi.md word by word: from a wheel, in an empty directory, under load."""
+"""Follows docs/service/guide.md from a wheel, in an empty directory, and operates its shop under load."""
 
 import json
 import re
@@ -15,18 +15,37 @@ from itertools import count
 from pathlib import Path
 
 import pytest
-from code_blocks import blocks_in
+from code_blocks import blocks_in, code_of, patched
 from installing import install_with_web_servers
 from waiting import blocking_until
 
 from pyraft.processes import Child, Supervisor, free_ports
 
 ROOT = Path(__file__).parents[2]
-PAGE = ROOT / "docs" / "service" / "fastapi.md"
+PAGE = ROOT / "docs" / "service" / "guide.md"
 pytestmark = pytest.mark.checkout
 
 INSTALL = ["python3 -m venv env", "env/bin/pip install '../pyraft[service]' fastapi uvicorn flask gunicorn"]
 """The first commands of the page, which the test follows without a package registry."""
+TO_FLASK = ["curl -sf -X PUT 127.0.0.1:8000/orders/b/tea", "curl -sf -X POST 127.0.0.1:8000/import"]
+UNSERVED = [f"curl -si -X PUT 127.0.0.1:{port}/orders/c/tea" for port in (8001, 8000)]
+TRANSFER = "env/bin/pyraft transfer 3 --admin 127.0.0.1:9201"
+BACKUP = "env/bin/pyraft backup shop.backup --admin 127.0.0.1:9201"
+RESTORE = [
+    f"mv data-{id} old-{id} && env/bin/pyraft restore shop.backup data-{id} --name pyraft --node {id} "
+    "1=127.0.0.1:9001 2=127.0.0.1:9002 3=127.0.0.1:9003"
+    for id in (1, 2, 3)
+]
+CHANGE = """\
++from datetime import UTC, datetime
+ from pydantic import BaseModel
+ ...
+     sold: int = 0
++    last_sold: datetime | None = None
+ ...
+     product.sold += 1
++    product.last_sold = datetime.now(UTC)
+"""
 FLASK = 0
 PATIENCE = 180
 
@@ -38,35 +57,22 @@ class Reader(Supervisor):
         super().__init__({})
         self.folder = folder
         self.base = -(-free_ports(50)[0] // 10) * 10
-        text = self._with_free_ports(PAGE.read_text())
-        for block in blocks_in(text):
-            if block.title:
-                (folder / block.title).write_text(block.code)
-        typed = [block.code.replace("\\\n", "") for block in blocks_in(text, "sh") if not block.title]
-        self.blocks = [code.splitlines() for code in typed]
-        self.outputs = [block.code for block in blocks_in(text, "text")]
-        (self.change,) = (block.code for block in blocks_in(text, "diff"))
+        self.commands = {block.title: block.code.splitlines() for block in blocks_in(PAGE.read_text(), "sh")}
+        for name in ("data.py", "shop.py", "web.py", "node.sh"):
+            (folder / name).write_text(self._with_free_ports(code_of(PAGE, name)))
 
     def _with_free_ports(self, text):
         tens = {row: str(self.base // 10 + place) for place, row in enumerate(("800", "900", "910", "920"))}
         return re.sub(r"(?:(?<=1:)|(?<=--port ))(800|900|910|920)", lambda found: tens[found[1]], text)
 
-    def edit(self, name):
-        """Make the change of the page in a file."""
-        path = self.folder / name
-        for piece in self.change.split(" ...\n"):
-            lines = piece.splitlines(keepends=True)
-            old, new = ("".join(line[1:] for line in lines if line[0] in signs) for signs in (" -", " +"))
-            assert path.read_text().count(old) == 1
-            path.write_text(path.read_text().replace(old, new))
-
     def open_terminals(self, commands):
-        for command in commands:
+        for command in map(self._with_free_ports, commands):
             id = int(found[1]) if (found := re.search(r"node\.sh (\d)", command)) else FLASK
             self.nodes[id] = Child(["env", *shlex.split(command)], log=self.folder / f"{id}.log", cwd=self.folder)
             self.start(id)
 
     def attempt(self, command):
+        command = self._with_free_ports(command)
         return subprocess.run(
             command, shell=True, cwd=self.folder, text=True, capture_output=True, timeout=PATIENCE, check=False
         )
@@ -169,52 +175,49 @@ def reader(tmp_path_factory, monkeypatch):
 @pytest.mark.long
 @pytest.mark.skipif(shutil.which("curl") is None, reason="needs curl")
 def test_nothing_acknowledged_is_lost_in_a_crash_a_replacement_a_deploy_or_a_restore(reader):
-    first, nodes, to_nodes, gunicorn, to_flask, *operations, unserved, backup, restore, restored = reader.blocks
-    assert first == INSTALL
+    nodes, to_nodes, gunicorn = map(reader.commands.get, ("Start the nodes", "Call the nodes", "Start the workers"))
+    assert reader.commands["Install"] == INSTALL
     reader.open_terminals(nodes + gunicorn)
     reader.wait_for(1, 2, 3, FLASK)
     order, token = map(json.loads, map(reader.type, to_nodes))
-    next_order, next_token, shown = map(json.loads, map(reader.type, to_flask))
+    next_order, next_token = map(json.loads, map(reader.type, TO_FLASK))
+    shown = reader.state()
     assert [order, next_order] == [{"item": "tea", "number": number} for number in (1, 2)]
     assert (shown["orders/a"], shown["orders/b"], shown["products/tea"]) == (order, next_order, {"sold": 2})
     assert next_token > token
-    of_nodes, of_flask = (output.split("\n", 2) for output in reader.outputs[:2])
-    assert [json.loads(of_nodes[0]), json.loads(of_flask[0])] == [order, next_order]
-    assert json.loads(of_flask[2]) | {"report": 0} == shown | {"report": 0}
     assert json.loads(reader.type(to_nodes[0])) == order
 
     load = Load(reader)
     with load.running():
-        operate(reader, load, *operations)
+        operate(reader, load)
     state = reader.state()
     assert reader.ask(FLASK, "PUT", "/orders/old-model/tea")
     assert reader.state()["products/tea"] == state["products/tea"] | {"sold": state["products/tea"]["sold"] + 1}
-    lose_the_quorum(reader, unserved)
+    lose_the_quorum(reader)
 
     before, turn = load.orders(), reader.state()["report"]
-    reader.type(*backup)
+    reader.type(BACKUP)
     assert reader.ask(FLASK, "PUT", "/orders/after-the-backup/tea")
-    last_token = int(reader.type(to_flask[1]))
+    last_token = int(reader.type(TO_FLASK[1]))
     assert_has(reader.state(), before)
     assert load.tokens == sorted(set(load.tokens))
 
     for id in (FLASK, 1, 2, 4):
         reader.interrupt(id)
     with ThreadPoolExecutor() as pool:
-        list(pool.map(reader.type, restore))
-    reader.open_terminals(restored + gunicorn)
+        list(pool.map(reader.type, RESTORE))
+    reader.open_terminals(nodes + gunicorn)
     assert_has(reader.state(), before)
-    assert int(reader.type(to_flask[1])) > last_token > load.tokens[-1]
+    assert int(reader.type(TO_FLASK[1])) > last_token > load.tokens[-1]
     assert "orders/after-the-backup" not in reader.state()
     reader.until(lambda: reader.state()["report"] > turn + 1)
 
 
-def lose_the_quorum(reader, commands):
-    assert json.loads(reader.outputs[2]) == {"may_still_happen": False}
+def lose_the_quorum(reader):
     for id in (2, 4):
         reader.interrupt(id)
     with ThreadPoolExecutor() as pool:
-        for answer in pool.map(reader.type, commands):
+        for answer in pool.map(reader.type, UNSERVED):
             assert answer.startswith("HTTP/1.1 503 ")
             assert json.loads(answer.partition("\n\n")[2]) == {"may_still_happen": False}
     for id in (2, 4):
@@ -223,8 +226,9 @@ def lose_the_quorum(reader, commands):
     assert "orders/c" not in reader.state()
 
 
-def operate(reader, load, crash, join, status):
-    """Kill the leader, replace it, and deploy the change."""
+def operate(reader, load):
+    """Kill the leader, replace it, and deploy a change."""
+    (remove, join), status = reader.commands["Replace node 3"], reader.commands["Check the cluster"]
 
     def is_well():
         done = reader.attempt(f"{status[0]} --json")
@@ -235,17 +239,16 @@ def operate(reader, load, crash, join, status):
         load.wait_for_more()
         reader.until(is_well)
 
-    transfer, kill, remove = crash
     load.wait_for_more()
-    reader.until(lambda: reader.attempt(transfer).returncode == 0)
-    reader.type(kill)
+    reader.until(lambda: reader.attempt(TRANSFER).returncode == 0)
+    reader.process(3).kill()
     assert reader.wait(3, PATIENCE) == -signal.SIGKILL
     load.wait_for_more()
     reader.type(remove)
-    reader.open_terminals(join)
+    reader.open_terminals([join])
     wait_until_well(4)
 
-    reader.edit("data.py")
+    (reader.folder / "data.py").write_text(patched(code_of(PAGE, "data.py"), CHANGE))
     for id in (1, 2, 4):
         reader.interrupt(id)
         reader.start(id)

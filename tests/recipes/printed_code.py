@@ -10,7 +10,7 @@ from code_blocks import blocks_in, code_of, patched
 from pyraft.service import Held, Node, Transaction
 
 COMMANDS = "docs/service/commands.md"
-FASTAPI = "docs/service/fastapi.md"
+FASTAPI = "docs/service/guide.md"
 
 
 def load(code, *edits, **names):

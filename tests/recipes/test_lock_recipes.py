@@ -10,7 +10,6 @@ from itertools import permutations
 
 import pytest
 from code_blocks import code_of
-from printed_code import define, function_in
 
 from pyraft.processes import free_ports
 from pyraft.service import AsyncClient, BlockingClient, BlockingNode, LockLostError, Service, Settings, Table, connect
@@ -70,7 +69,7 @@ def test_threaded_counter_keeps_the_increments_that_others_make_while_it_is_paus
 
     def run_program(client):
         monkeypatch.setattr("pyraft.service.BlockingNode", lambda _: client)
-        exec(code_of("docs/service/clients.md", "threaded.py"), {"print": printed.append})
+        exec(code_of("docs/service/guide.md", "threaded.py"), {"print": printed.append})
 
     class Paused(AsyncClient):
         has_read = False
@@ -162,8 +161,11 @@ def test_fenced_update_writes_nothing_for_a_holder_that_has_not_stored_its_token
 
 def test_write_to_a_key_through_a_table_is_rejected_once_a_paused_holder_has_lost_its_lock():
     """The key has not changed since the former holder read it, so `if_revision` would accept the write."""
-    printed = function_in(code_of("docs/service/locks.md", "fence.py"), "save_progress")
-    app, save_progress = Service(), define(printed, imported=Table("imported/", int))
+    app, imported = Service(), Table("imported/", int)
+
+    async def save_progress(tx, lock, rows):
+        tx.fence(lock)
+        tx.set(imported, "rows", rows)
 
     async def hold(held):
         with suppress(LockLostError):

@@ -10,9 +10,9 @@ from decimal import Decimal
 from typing import Literal, NamedTuple
 
 import pytest
-from code_blocks import blocks_of, code_of, patched
+from code_blocks import code_of
 from msgspec import Struct, defstruct
-from printed_code import define, function_in, load, part_of
+from printed_code import define, function_in
 from record_kinds import array_like, by_name, named_tuple
 from service_steps import only_node
 
@@ -21,7 +21,7 @@ from rafttest.service import run, start_cluster
 
 pytestmark = pytest.mark.slow
 
-MODELS = "docs/service/changing-a-model.md"
+MODELS = "docs/service/tables.md"
 
 
 def on_a_node(scenario):
@@ -31,12 +31,15 @@ def on_a_node(scenario):
     return run(main())
 
 
-def printed_model():
-    pytest.importorskip("pydantic")
-    code = code_of(MODELS, "model.py")
-    for block in blocks_of(MODELS, "diff"):
-        code = patched(code, block.code)
-    return code
+def priced_products(default=100):
+    """Return a table whose field `name` was renamed to `title`, and whose price must be positive."""
+    pydantic = pytest.importorskip("pydantic")
+
+    class Product(pydantic.BaseModel, populate_by_name=True):
+        title: str = pydantic.Field("", alias="name")
+        cents: pydantic.PositiveInt = default
+
+    return Table("products/", Product)
 
 
 def stored_after(transaction, stored):
@@ -56,10 +59,10 @@ def stored_after(transaction, stored):
 
 @pytest.mark.parametrize("keyword", ["name", "title"])
 def test_renamed_field_with_a_default_stores_the_value_of_either_keyword(keyword):
-    model = load(printed_model(), ("Field(alias", "Field('', alias"))
+    products = priced_products()
 
     async def scenario(node):
-        await node.table(model.products).set("tea", model.Product(**{keyword: "Tea"}))
+        await node.table(products).set("tea", products.type(**{keyword: "Tea"}))
         return await node.kv.get("products/tea")
 
     assert on_a_node(scenario)["name"] == "Tea"
@@ -68,22 +71,24 @@ def test_renamed_field_with_a_default_stores_the_value_of_either_keyword(keyword
 def test_record_that_lacks_a_field_changes_with_its_default():
     async def scenario(node):
         await node.kv.set("products/tea", {"name": "Tea"})
-        models = load(printed_model()), load(printed_model(), ("int = 100", "int = 120"))
-        return [(await node.table(model.products).get("tea")).cents for model in models]
+        return [(await node.table(priced_products(default)).get("tea")).cents for default in (100, 120)]
 
     assert on_a_node(scenario) == [100, 120]
 
 
 def test_repaired_record_expires_when_it_would_have():
-    model, repair = load(printed_model()), part_of(code_of(MODELS, "validate.py"), ast.AsyncFunctionDef, "repair")
+    products = priced_products()
 
     async def scenario(node):
         await node.kv.set("products/sample", {"name": "Sample", "cents": 0}, ttl=10)
         await asyncio.sleep(6)
-        await load(repair, app=node, Product=model.Product, products=model.products, KEEP=KEEP).repair("sample")
-        repaired = await node.kv.get("products/sample")
+        with pytest.raises(StoredValueError):
+            await node.table(products).get("sample")
+        stored = await node.kv.find("products/sample")
+        await node.kv.set("products/sample", stored.value | {"cents": 1}, ttl=KEEP, if_revision=stored.revision)
+        repaired = await node.table(products).get("sample")
         await asyncio.sleep(6)
-        return repaired["cents"], await node.kv.get("products/sample")
+        return repaired.cents, await node.kv.get("products/sample")
 
     assert on_a_node(scenario) == (1, None)
 
@@ -109,32 +114,6 @@ def test_default_that_two_reads_share_carries_the_changes_of_one_record_into_ano
     assert on_a_node(scenario).sold == expected
 
 
-def printed_repair(app):
-    program = code_of(MODELS, "validate.py")
-    names = {"app": app, "KEEP": KEEP, "__name__": __name__}
-    exec(printed_model() + program[program.index("async def repair") : program.index("async def main")], names)
-    return names["repair"]
-
-
-@pytest.mark.parametrize(
-    ("stored", "repaired"),
-    [
-        pytest.param({"unitsSold": 7, "cents": 0}, {"unitsSold": 7, "cents": 1}, id="written under to_camel"),
-        pytest.param({"note": "new", "cents": 0}, {"note": "new", "cents": 1}, id="an unknown field"),
-        pytest.param({"cents": 300}, {"cents": 300}, id="corrected since the failed read"),
-        pytest.param({}, {}, id="written before the field was added"),
-    ],
-)
-def test_printed_repair_changes_nothing_but_an_invalid_price(stored, repaired):
-    async def main():
-        node = await only_node()
-        await node.kv.set("products/sample", {"name": "Sample"} | stored)
-        await printed_repair(node)("sample")
-        return await node.kv.get("products/sample")
-
-    assert run(main()) == {"name": "Sample"} | repaired
-
-
 # -- backfills
 
 
@@ -144,11 +123,12 @@ def products_with(*fields):
 
 def printed_backfill(*, tests_for_none):
     """Return the transaction of backfill.py, which computes `slug` from `title`."""
-    function = function_in(code_of("docs/service/changing-a-model.md", "backfill.py"), "fill_page")
+    code = code_of(MODELS, "backfill.py").replace("def fill", "async def fill").replace("tx.items", "await tx.items")
+    function = function_in(code, "fill_page")
     if not tests_for_none:
         [test] = (node for node in ast.walk(function) if isinstance(node, ast.If))
         test.test = ast.Constant(True)
-    return define(function, products=products_with("title", "slug"), PAGE_SIZE=100, KEEP=KEEP)
+    return define(function, products=products_with("title", "slug"), KEEP=KEEP)
 
 
 def test_repeated_backfill_keeps_a_value_that_is_set():

@@ -7,18 +7,14 @@ import asyncio
 import re
 import shutil
 import ssl
-import subprocess
-import sys
 import time
 from contextlib import suppress
 from itertools import permutations, product
-from pathlib import Path
 
 import pytest
 import trustme
 from certificates import files
-from code_blocks import ROOT, blocks_of, code_of
-from printed_code import FASTAPI
+from code_blocks import ROOT
 
 from pyraft.host import Host, HostOptions
 from pyraft.host.backup import restore, save
@@ -29,31 +25,6 @@ pytestmark = pytest.mark.slow
 
 
 # -- restores
-
-
-@pytest.mark.long
-@pytest.mark.posix
-def test_command_that_first_started_a_node_opens_the_restored_data_after_a_restore(tmp_path):
-    """Two nodes that were restarted on their old directories would form the old cluster again."""
-    lines = [line for one in blocks_of(FASTAPI, "sh") for line in one.code.replace("\\\n", "").splitlines()]
-    [setting] = re.findall(r"PYRAFT_DATA_DIR=(\S+)", code_of(FASTAPI, "node.sh"))
-    (tmp_path / "env").symlink_to(Path(sys.executable).parents[1])
-
-    def shell(*command):
-        return subprocess.run(["sh", "-c", *command], cwd=tmp_path, check=True, capture_output=True, text=True).stdout
-
-    async def take_backup():
-        async with Service(settings=Settings(listen="127.0.0.1:0", data_dir=tmp_path / "source")) as app:
-            await save(app.node.group, tmp_path / "shop.backup")
-
-    asyncio.run(take_backup())
-    directory = tmp_path / shell(f"echo {setting}", "node.sh", "1").strip()
-    directory.mkdir()
-    (directory / "of-the-old-cluster").touch()
-    shell(next(line for line in lines if "--node 1" in line))
-    [kept] = tmp_path.glob("*/of-the-old-cluster")
-    assert kept.parent != directory
-    assert any(directory.iterdir())
 
 
 FOUNDERS = {1: "127.0.0.1:0"}

@@ -10,7 +10,6 @@ import logging
 import re
 import threading
 from contextlib import suppress
-from itertools import count
 from types import SimpleNamespace
 
 import pytest
@@ -24,7 +23,7 @@ from rafttest.service import run, start_cluster
 
 pytestmark = pytest.mark.slow
 
-JOBS = "docs/service/jobs.md"
+JOBS = "docs/service/locks.md"
 
 
 @pytest.fixture
@@ -40,7 +39,7 @@ def real_app(tmp_path):
     [("guide", "outage"), ("guide", "outage during a run"), ("guide", "failed run"), ("docstring", "outage")],
 )
 def test_worker_goes_on_after_a_fault(place, fault):
-    loop = part_of(code_of(JOBS, "clean_up.py"), ast.For) if place == "guide" else example_of(Service.turn)
+    loop = part_of(code_of(JOBS, "clean_up.py"), ast.While) if place == "guide" else example_of(Service.turn)
     loop = re.sub(r"every=[\d.]+", "every=10", loop).replace("print(", "await work(")
     runs = []
 
@@ -52,7 +51,8 @@ def test_worker_goes_on_after_a_fault(place, fault):
 
     async def main():
         nodes = await start_cluster(Service(), size=2, replay=False)
-        names = {"app": nodes.client(seconds=5), "work": work, "range": count, "asyncio": asyncio, "logging": logging}
+        client = nodes.client(seconds=5)
+        names = {"app": client, "client": client, "work": work, "asyncio": asyncio, "logging": logging}
         worker = asyncio.create_task(eval(compile(loop, place, "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT), names))
         await asyncio.sleep(2)
         if fault != "failed run":
@@ -169,7 +169,7 @@ def test_renamed_daily_job_runs_again_at_once_unless_it_keeps_its_name(name, exp
 @pytest.mark.parametrize("place", ["guide", "docstring"])
 def test_task_that_follows_the_settings_catches_up_after_a_partition(place):
     if place == "guide":
-        code = code_of("docs/service/clients.md", "shop.py")
+        code = code_of("docs/service/guide.md", "tasks.py")
     else:
         code = blocks_in(inspect.cleandoc(Service.while_running.__doc__.partition("Example:")[2]))[0].code
     app, heard = Service(), {}
@@ -191,7 +191,7 @@ def test_task_that_follows_the_settings_catches_up_after_a_partition(place):
 
 
 def test_loop_that_follows_keys_takes_the_deletion_of_a_key_that_no_page_had():
-    program = ast.parse(code_of("docs/service/keys.md", "follow.py"))
+    program = ast.parse(code_of("docs/service/tables.md", "follow.py"))
     [loop] = (node for node in ast.walk(program) if isinstance(node, ast.AsyncFor))
     follow = compile(ast.unparse(loop), "follow.py", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
 
