@@ -78,6 +78,8 @@ class Change:
                 goal = replace(goal, patience=members.goal.patience)  # keep the pending change's catch-up timeout
             members.check(goal)
             self._check_addresses(wish, members)
+            if members.goal is not None and goal == replace(members.goal, version=goal.version):
+                return members.goal_number  # Setting it again would make the leader's current step obsolete.
             if not force and goal.voters != checked_voters and await self._check_quorum(members, goal):
                 checked_voters = goal.voters
             answer = await self.request(goal.encode(), Kind.SET_GOAL)
