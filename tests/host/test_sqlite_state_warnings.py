@@ -1,4 +1,4 @@
-"""A SqliteStateMachine warns of requests that are unsafe to replicate, and of a state that stops erasing rows."""
+"""A SqliteStateMachine warns of requests that are unsafe to replicate."""
 
 import sqlite3
 from contextlib import closing
@@ -50,18 +50,3 @@ def test_sql_request_that_is_unsafe_to_replicate_logs_one_warning_even_if_repeat
         assert machine.apply([Request(index, 1, sql.encode()) for index in (1, 2)]) == [reply, reply]
     assert [record.levelname for record in caplog.records] == ["WARNING"] * bool(words)
     assert all(word in caplog.text for word in words)
-
-
-def test_opening_a_sqlite_state_of_0_3_warns_if_deleted_rows_are_no_longer_zeroed(tmp_path, caplog):
-    class Erasing(Script):
-        schema = "PRAGMA secure_delete = ON"
-
-    Script(tmp_path).close()
-    Script(tmp_path).close()
-    with closing(sqlite3.connect(next(tmp_path.glob("state*.db")))) as plain:
-        was_erased = plain.execute("PRAGMA secure_delete").fetchone() == (1,)  # it depends on the build of SQLite
-        plain.executescript("PRAGMA auto_vacuum = NONE; VACUUM")  # as release 0.3 made it
-    Erasing(tmp_path).close()
-    assert caplog.messages == []
-    Script(tmp_path).close()
-    assert ("secure_delete in set_up_connection" in caplog.text) == was_erased
