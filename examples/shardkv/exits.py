@@ -9,8 +9,8 @@ import sqlite3
 from typing import Final
 
 from pyraft import NodeFailedError
+from pyraft.disk.directory import errno_of, is_of_disk
 from pyraft.host import DataDirectoryError, GroupError, HostError, LogError
-from pyraft.host.support import errno_of, is_of_disk
 
 REFUSED: Final = 1
 """Exit status when a restart would fail too: a damaged or locked directory, or an unreadable file."""

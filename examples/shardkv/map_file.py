@@ -12,7 +12,8 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
-from pyraft.host.support import rename, sync_directory, to_thread
+from pyraft.host.support import rename, sync_directory
+from pyraft.util.workers import to_thread
 
 from .meta.cluster_map import ClusterMap
 

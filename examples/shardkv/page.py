@@ -22,7 +22,7 @@ from typing import Final
 from aiohttp import web
 
 from pyraft.admin import Access, AccessRefusedError, HttpPort, Metrics, Role, is_loopback
-from pyraft.host.support import outlive
+from pyraft.util.workers import outlive
 
 from .figures import Figures
 from .meta.cluster_map import ClusterMap, ShardGroup

@@ -11,8 +11,8 @@ from typing import Final
 
 from pyraft.command import import_root
 from pyraft.host import NotServedError
-from pyraft.host.support import remove_tree
 from pyraft.processes import Child, Supervisor
+from pyraft.util.native import remove_tree
 
 from .meta.changes import RefusedError
 from .routes import Routes

@@ -9,8 +9,8 @@ from types import TracebackType
 from typing import Final
 
 from pyraft.host import Client, NotServedError, SessionExpiredError, TlsFiles
-from pyraft.host.support import outlive
 from pyraft.user_input import typed_list
+from pyraft.util.workers import outlive
 
 from .meta.cluster_map import ClusterMap
 from .meta.machine import decode_reply

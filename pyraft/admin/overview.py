@@ -26,7 +26,7 @@ from pyraft.admin.directory import admin_urls
 from pyraft.admin.problems import Problem, drift_problems, group_problems, node_problems
 from pyraft.admin.state import lags_of, role_of
 from pyraft.host import Group, Host, NotServedError, TlsFiles
-from pyraft.host.support import outlive
+from pyraft.util.workers import outlive
 
 _ANSWER_SECONDS: Final = 0.8
 _SHARED_SECONDS: Final = 0.5

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import logging
 import os
 from pathlib import Path
 
+from pyraft.user_input import escaped_logger
 from pyraft.util import native
 
-logger = logging.getLogger("pyraft.host")
+logger = escaped_logger("pyraft.host")
 
 
 def first_missing(path: Path) -> Path | None:

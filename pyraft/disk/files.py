@@ -6,7 +6,6 @@ raises FileNotFoundError. Calls are independent, so several threads may work on 
 
 from __future__ import annotations
 
-import logging
 import os
 import threading
 from collections.abc import Iterator
@@ -15,11 +14,11 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from pyraft.disk.directory import make_directory, sync_directory
-from pyraft.user_input import StrPath, as_path
+from pyraft.user_input import StrPath, as_path, escaped_logger
 from pyraft.util import native
 from pyraft.util.paths import anchored
 
-logger = logging.getLogger("pyraft.host.snapshots.making")
+logger = escaped_logger("pyraft.host.snapshots.making")
 
 PLENTY: Final = 1 << 62
 

@@ -2,8 +2,8 @@
 
 Raft assumes that a node id always refers to the same log, and that all nodes in contact share one history. Operator
 mistakes break both: an initial member with a different member list, an emptied directory under a used id, or two
-processes with one id. So every handshake carries an identity, which both sides check (`net.nodes`). This guards against
-mistakes, not attackers: without certificates, anyone who reaches the port can claim any identity.
+processes with one id. So every handshake carries an identity, which both sides check. This guards against mistakes, not
+attackers: without certificates, anyone who reaches the port can claim any identity.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""LogStore: the interface between a host and its log backend.
+"""LogStore: the interface between a node and its log backend.
 
-One store holds the logs of all of a node's groups, and the node's identity. It is single-threaded and may block, so the
+One store holds the logs of all of a node's groups, and the node's identity. It is single-threaded and may block, so a
 host runs it in a dedicated thread (`pyraft.host.log.writer`).
 
 Invariants that hold after every `commit`, for each group:
@@ -67,7 +67,7 @@ class Admission:
 
 @dataclass(frozen=True, slots=True)
 class NodesRecord:
-    """The addresses of the cluster's nodes, as `net.nodes` encodes them. It replaces the previous NodesRecord, and is
+    """The addresses of the cluster's nodes, as its network encodes them. It replaces the previous NodesRecord, and is
     never synced, so a power failure may restore an older one.
     """
 

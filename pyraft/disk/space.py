@@ -1,4 +1,4 @@
-"""The space that a snapshot leaves to the log."""
+"""Refuses a new snapshot that would leave the log too little disk space."""
 
 from __future__ import annotations
 

@@ -3,7 +3,7 @@
     records ─> Transaction ─┬─> the store's rows: entries, snapshots      written at once, undone if a check fails
                             └─> Contents: summaries, groups, identity     updated after the store has committed
 
-All stores share the checks: a record raises ValueError if it breaks an invariant of `pyraft.host.log.interface` or
+All stores share the checks: a record raises ValueError if it breaks an invariant of `pyraft.disk.interface` or
 retracts a promise of this node. A backend adds how rows are stored (`Rows`) and made durable (`CheckedStore`).
 """
 

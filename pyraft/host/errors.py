@@ -1,4 +1,4 @@
-"""Errors that a host raises."""
+"""Errors that only a host and its clients raise. `pyraft.util.errors` has those that they share with `pyraft.io`."""
 
 from __future__ import annotations
 

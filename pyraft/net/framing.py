@@ -1,4 +1,10 @@
-"""The envelope of all frames: length u32 | crc32 u32 | kind u8 | body."""
+"""The envelope of all frames, and their kinds. docs/contributing/wire.md describes them for other implementations.
+
+    length u32 | crc32 u32 | kind u8 | body
+
+`length` and the checksum both cover kind and body. Numbers are big-endian. The length of incoming data is checked
+before the data is stored. Invalid input raises FrameError.
+"""
 
 from __future__ import annotations
 

@@ -24,7 +24,10 @@ class Limits:
     queued_messages: int = 4096
     """Maximum number of messages queued for a slow peer. Further messages are dropped and reported."""
     queued_bytes: int = 64 * 2**20
-    """Maximum total size of the messages queued for a peer. A single message may be larger."""
+    """Maximum total size of the messages queued for a peer. A single message may be larger.
+
+    All groups of a host share this queue. Keep it above `GroupOptions.inflight_bytes`, or followers catch up slowly.
+    """
     queued_snapshots: int = 16
     """Maximum number of snapshots queued for a peer, besides the one being sent."""
     connections: int = 256

@@ -22,7 +22,7 @@ CLIENT: Final = "client"
 
 _ports: Final[WeakSet[OpenPort]] = WeakSet()
 _lock: Final = Lock()
-"""Guards `_ports`, since hosts may run in several threads."""
+"""Guards `_ports`, since nodes may run in several threads."""
 
 
 class OpenPortError(ValueError):

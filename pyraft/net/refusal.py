@@ -1,4 +1,4 @@
-"""Why a handshake is refused."""
+"""The reasons for which a node refuses a handshake, and the error that reports one."""
 
 from __future__ import annotations
 

@@ -9,7 +9,6 @@ a client          client                      no
 from __future__ import annotations
 
 import importlib
-import logging
 import os
 import re
 import secrets
@@ -23,11 +22,11 @@ from pyraft.command import what_is_missing
 from pyraft.disk.identity import MAX_ID
 from pyraft.net.tls import TlsFiles
 from pyraft.pem_files import load_pem, split_pem
-from pyraft.user_input import StrPath, as_path, printable, typed_list, typed_path, typed_text
+from pyraft.user_input import StrPath, as_path, escaped_logger, printable, typed_list, typed_path, typed_text
 from pyraft.util.arguments import check_id
 from pyraft.util.secret_files import read_secret
 
-logger = logging.getLogger("pyraft.host.net.secret")
+logger = escaped_logger("pyraft.host.net.secret")
 
 _Pem = tuple[bytes, bytes, bytes]
 

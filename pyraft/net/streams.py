@@ -35,7 +35,7 @@ class StreamServer(Protocol):
 
 
 class Streams(Protocol):
-    """The interface for a custom network between hosts. It opens and accepts ordered byte streams.
+    """The interface for a custom network between nodes. It opens and accepts ordered byte streams.
 
     The methods resemble asyncio's `create_connection` and `create_server`. For each stream, call `protocol_factory()`,
     and drive the protocol as an asyncio transport would, with flow control in both directions. `run_stream` does this

@@ -1,9 +1,8 @@
-"""A host's default `Streams`: TCP, with or without TLS."""
+"""The default `Streams`: TCP, with or without TLS."""
 
 from __future__ import annotations
 
 import asyncio
-import logging
 import socket
 import ssl
 from collections.abc import Awaitable, Callable
@@ -17,9 +16,12 @@ from pyraft.net.quiet_log import QuietLog
 from pyraft.net.resolver import Resolver, Target, listening_target, split_address
 from pyraft.net.streams import ProtocolFactory, StreamServer
 from pyraft.net.tls import TlsFiles, explain
+from pyraft.user_input import escaped_logger
 from pyraft.util import forks, native, open_files
 from pyraft.util.system import System
 from pyraft.util.workers import outlive
+
+logger = escaped_logger("pyraft.host.net.transport")
 
 _BACKLOG: Final = 128
 _MAX_TARGETS: Final = 4
@@ -30,7 +32,7 @@ _TURNS_TO_OPEN: Final = 4
 
 
 class TcpStreams:
-    """The default network between hosts, which implements `Streams` over TCP with optional TLS.
+    """The default network between nodes, which implements `Streams` over TCP with optional TLS.
 
     `listen` calls `check_address` with the resolved `ip:port` before it binds, so an exception keeps the port closed.
 
@@ -53,7 +55,7 @@ class TcpStreams:
         self._limits = limits
         self._check_address = check_address
         self._system = system or System()
-        self._log = log or QuietLog(logging.getLogger("pyraft.host.net.transport"))
+        self._log = log or QuietLog(logger)
         self._client_context = tls.renewing_context(is_server=False) if tls is not None else None
         self._server_context = tls.renewing_context(is_server=True) if tls is not None else None
         self._resolver = Resolver(limits.lookups)

@@ -1,4 +1,4 @@
-"""Mutual TLS between hosts: both sides present a certificate signed by the same CA.
+"""Mutual TLS between nodes: both sides present a certificate signed by the same CA.
 
 A certificate names its node, and a process that claims another id is refused. A stolen key can thus impersonate only
 that node. The CA must sign for this cluster only, because nodes of other clusters have the same names.

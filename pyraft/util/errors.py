@@ -1,4 +1,4 @@
-"""The errors of requests that `pyraft.io` and the host both raise."""
+"""The errors of requests and changes that `pyraft.io` and the host both raise, and their base class."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Fork safety: a child releases the file descriptors of its parent's hosts, and never closes their objects.
+"""Fork safety: a child releases the file descriptors of its parent's nodes, and never closes their objects.
 
 A child inherits all descriptors, so it would keep ports bound, connections open and directories locked. It also
 inherits the objects, but not their threads. If it closed them, or the interpreter did at its exit, SQLite would delete

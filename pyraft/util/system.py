@@ -1,6 +1,6 @@
-"""System: the host's source of random numbers and sockets.
+"""System: a node's source of random numbers and sockets.
 
-A simulation replaces it, so that real hosts run deterministically, in virtual time and on a virtual network.
+A simulation replaces it, so that real nodes run deterministically, in virtual time and on a virtual network.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ class _Socket(socket.socket):
         self._is_listening = True
 
     def accept(self) -> tuple[socket.socket, Any]:
-        with forks.NO_FORK:  # safe to hold here, since the host's sockets are non-blocking
+        with forks.NO_FORK:  # safe to hold here, since these sockets are non-blocking
             end, place = super().accept()
             return _Socket(self.family, end.detach()), place
 
@@ -45,7 +45,7 @@ class _Socket(socket.socket):
 
 @dataclass(frozen=True, slots=True)
 class System:
-    """The host's source of random numbers and sockets. The defaults use the real operating system."""
+    """A node's source of random numbers and sockets. The defaults use the real operating system."""
 
     random: Random = field(default_factory=SystemRandom)
     """The random generator for unique numbers and for jitter."""

@@ -112,7 +112,7 @@ class Workers:
 def in_thread(executor: Executor | None, work: Callable[[], T]) -> asyncio.Future[T]:
     """Like the loop's `run_in_executor`, but run `work` inline during interpreter shutdown.
 
-    Executors refuse work once the main thread has ended, but `atexit` or another thread may still use or close a host.
+    Executors refuse work once the main thread has ended, but `atexit` or another thread may still use or close a node.
     """
     loop, work = asyncio.get_running_loop(), partial(_run, work)
     try:

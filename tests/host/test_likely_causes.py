@@ -159,5 +159,5 @@ def test_exception_notes_escape_a_newline_in_the_group_name(method):
 def test_file_helpers_rename_and_remove_accept_str_paths(tmp_path):
     (tmp_path / "draft").touch()
     support.rename(f"{tmp_path}/draft", f"{tmp_path}/final")
-    support.remove(f"{tmp_path}/final")
+    native.remove(f"{tmp_path}/final")
     assert not list(tmp_path.iterdir())

@@ -12,7 +12,8 @@ import pytest
 import trustme
 
 from pyraft.host import Limits
-from pyraft.host.support import QuietLog, TcpServer
+from pyraft.net.quiet_log import QuietLog
+from pyraft.net.tcp import TcpServer
 
 pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="handshakes are not paced on Windows")
 

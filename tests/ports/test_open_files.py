@@ -22,7 +22,10 @@ from waiting import blocking_until, until
 from examples.raftexample.settings import parse
 from pyraft.admin import http_port
 from pyraft.host import Limits, SqliteStateMachine, new_event_loop
-from pyraft.host.support import QuietLog, TcpServer, open_files_limit, raise_open_files_limit
+from pyraft.host.support import raise_open_files_limit
+from pyraft.net.quiet_log import QuietLog
+from pyraft.net.tcp import TcpServer
+from pyraft.util.open_files import open_files_limit
 
 HARD = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
 HANDSHAKES = Limits().handshakes

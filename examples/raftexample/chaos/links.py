@@ -20,7 +20,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Final, cast
 
-from pyraft.host.support import HELLO_BYTES, Kind, Lane, decode_hello, split_frame
+from pyraft.host.support import Lane, decode_hello
+from pyraft.net.framing import HELLO_BYTES, Kind, split_frame
 
 LOOPBACK: Final = "127.0.0.1"
 

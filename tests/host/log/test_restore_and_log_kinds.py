@@ -7,13 +7,13 @@ import sys
 
 import pytest
 
+from pyraft.disk.directory import kind_of
 from pyraft.host import DataDirectoryError, GroupOptions, Host, HostOptions, Limits
 from pyraft.host.__main__ import main
 from pyraft.host.backup import ArchiveError, restore, restore_all, save_all, verify
 from pyraft.host.conversion import first_members, write_directory, write_groups
 from pyraft.host.log.migration import migrate
 from pyraft.host.runtime import opening
-from pyraft.host.support import kind_of
 from pyraft.processes import free_ports
 
 FOUNDERS = {1: f"127.0.0.1:{free_ports(1)[0]}"}
