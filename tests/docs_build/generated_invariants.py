@@ -1,4 +1,4 @@
-"""The tables of docs/contributing/invariants.md, from the declarations that the checkers use."""
+"""The invariants of docs/contributing/simulators.md, from the declarations that the checkers use."""
 
 from __future__ import annotations
 

@@ -3,7 +3,7 @@
 A change takes effect when it is applied, not when it is appended as in the thesis. That is safe for three reasons: at
 most one change is ever unapplied (`refuse_reason`), no node campaigns with a committed change unapplied
 (`election.hup`), and a new leader proposes none before it has applied its existing log (`transitions.become_leader`).
-docs/contributing/decisions/0003-membership-when-applied.md has the argument.
+docs/contributing/design.md has the argument.
 
 Source: thesis §4.1, §4.3; etcd raft.go applyConfChange, switchToConfig, stepLeader MsgProp.
 """

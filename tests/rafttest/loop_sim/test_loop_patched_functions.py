@@ -1,4 +1,4 @@
-"""The simulator replaces exactly the functions that its decision record lists."""
+"""The simulator replaces exactly the functions that the manual lists."""
 
 import re
 from types import ModuleType
@@ -9,7 +9,7 @@ from code_blocks import ROOT
 
 from rafttest.loop_sim.stdlib import replace_stdlib
 
-RECORD = ROOT / "docs/contributing/decisions/0011-what-sim-loop-replaces.md"
+PAGE = ROOT / "docs/contributing/simulators.md"
 NOT_EVERYWHERE = {"fcntl.fcntl", "os.fdatasync", "os.fork", "os.pwritev", "os.sync", "anyio.to_thread.run_sync"}
 
 
@@ -24,8 +24,8 @@ def test_docs_list_exactly_the_standard_library_functions_that_the_simulator_pat
     calls = [call.args[:2] for call in patches.substitute.call_args_list]
     replaced = {f"{owner.__name__}.{name}" for owner, name in calls if not is_own(owner)}
     replaced |= {f"asyncio.{call.args[0].__name__}" for call in patches.replace.call_args_list}
-    rows = [line for line in RECORD.read_text("utf-8").splitlines() if line.startswith("|")]
-    listed = set(re.findall("`(.+?)`", "".join(rows)))
+    table = PAGE.read_text("utf-8").partition("| Why | What is replaced |")[2].partition("\n\n")[0]
+    listed = set(re.findall("`(.+?)`", table))
     assert replaced - NOT_EVERYWHERE == listed - NOT_EVERYWHERE
 
 

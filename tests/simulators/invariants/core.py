@@ -2,6 +2,11 @@
 
 S invariants (safety) always hold. D invariants concern disk faults, and N invariants network faults. L invariants
 (liveness) hold after all faults have ended.
+
+Most are checked at each call, message, Ready, write or answer that could break them. S11's quorums are checked every 64
+calls, and not for a node that has a committed change left to apply; S23's windows and sums and S25 every 16
+acknowledgements; S24 at each exception and every eighth refusal; S18 and S20 at the end; S22 by two runs. L8 and L9 are
+watched for 50 election timeouts in a quarter of the seeds, and for 5 in the others.
 """
 
 from __future__ import annotations
