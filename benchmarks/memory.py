@@ -22,6 +22,8 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any
 
+from tqdm import tqdm
+
 from benchmarks.builds import ROOT
 from examples.raftexample.client import Client as StoreClient
 from examples.raftexample.cluster_processes import ClusterProcesses
@@ -34,12 +36,6 @@ from pyraft.processes import free_ports
 def free_addresses(count: int) -> list[str]:
     """Return addresses of this machine at which nobody listens."""
     return [f"127.0.0.1:{port}" for port in free_ports(count)]
-
-
-def progress(done: int, all: int, text: str) -> None:
-    """Show how far a run is."""
-    end = "\n" if done == all else "\r"
-    print(f"{done}/{all} {text:60}", end=end, file=sys.stderr, flush=True)
 
 
 async def bulk(rate: int, mebibytes: int) -> str:
@@ -133,10 +129,9 @@ async def scan(times: int) -> str:
     """Each key comes once, in order, and pages never go back in time."""
     async with streamed_store() as (cluster, reader, client):
         leader = await cluster.wait_for_leader(reader, 60)
-        for begin in range(0, times, MAX_ITEMS):
+        for begin in tqdm(range(0, times, MAX_ITEMS), desc="writing", disable=None):
             keys = range(begin, min(begin + MAX_ITEMS, times))
             await client.propose(command(*(put(b"key-%09d" % key, b"first") for key in keys)))
-            progress(keys[-1] + 1, times, "keys written")
         is_over = False
         written = 0
 
@@ -150,6 +145,7 @@ async def scan(times: int) -> str:
         began = time.monotonic()
         found, changed, pages, revision = 0, 0, 0, 0
         after: bytes | None = None
+        bar = tqdm(desc="reading", total=times, disable=None)
         while True:
             page = await reader.page(leader, after=after)
             for key, value, _ in page.found:
@@ -158,9 +154,10 @@ async def scan(times: int) -> str:
                 changed += value != b"first"
             assert page.revision >= revision, "a page is older than the one before it"
             after, revision, pages = page.after, page.revision, pages + 1
-            progress(found, times, f"keys read, {written} written meanwhile")
+            bar.update(len(page.found))
             if after is None:
                 break
+        bar.close()
         is_over = True
         await asyncio.gather(*writers)
     assert found == times, f"{found} of {times} keys came"

@@ -7,7 +7,6 @@ import math
 import os
 import sqlite3
 import sys
-import time
 from argparse import ArgumentParser, Namespace
 from pathlib import Path
 from typing import Final
@@ -15,17 +14,17 @@ from typing import Final
 from pyraft.host import DataDirectoryError, HostOptions, LogError, NotServedError
 from pyraft.host.backup import ArchiveError
 from pyraft.user_input import argument, printable, typed_choice, typed_list, typed_members, typed_path
+from pyraft.util.terminal import progress_bar
 
 from . import certificates
 from .backup import save
-from .backup_file import Progress, read_contents
+from .backup_file import read_contents
 from .backup_restore import restore
 from .routes import Routes
 from .serve import CLUSTER, SERVERS
 from .settings import LOGS
 from .shard.operations import PAIR
 
-_PROGRESS_SECONDS: Final = 2.0
 _REQUEST_SECONDS: Final = 10.0
 
 
@@ -87,7 +86,8 @@ def _backup(given: Namespace) -> str:
 
     async def work() -> None:
         async with Routes(given.servers, min(given.seconds, _REQUEST_SECONDS), certificates.read(given)) as routes:
-            await save(routes, given.file, seconds=given.seconds, progress=_progress("read"))
+            with progress_bar("reading") as progress:
+                await save(routes, given.file, seconds=given.seconds, progress=progress)
 
     asyncio.run(work())
     return _verify(given)
@@ -95,11 +95,13 @@ def _backup(given: Namespace) -> str:
 
 def _verify(given: Namespace) -> str:
     with given.file.open("rb") as file:
-        contents, progress = read_contents(file, _progress("checked")), _progress("counted")
+        with progress_bar("checking") as progress:
+            contents = read_contents(file, progress)
         found, pairs = contents.map, 0
-        for slot in range(len(found.owners)):
-            pairs += sum(key.startswith(PAIR) for key, _ in contents.records(slot))
-            progress(slot, len(found.owners))
+        with progress_bar("counting") as progress:
+            for slot in range(len(found.owners)):
+                pairs += sum(key.startswith(PAIR) for key, _ in contents.records(slot))
+                progress(slot, len(found.owners))
     return f"{given.file} is whole: {pairs} pairs in {len(found.owners)} slots, for {len(found.staying())} groups"
 
 
@@ -110,19 +112,7 @@ def _restore(given: Namespace) -> str:
     if len({*given.servers}) != len(founders) or len(given.servers) != len(founders):
         raise ValueError(f"expected {len(founders)} different addresses in --servers, one for each node of --cluster")
     options = HostOptions(cluster="shardkv", node=given.id, founders=founders, data_dir=directory, log=given.log or "")
-    new = restore(given.file, options, dict(zip(founders, given.servers, strict=True)), progress=_progress("restored"))
+    with progress_bar("restoring") as progress:
+        new = restore(given.file, options, dict(zip(founders, given.servers, strict=True)), progress=progress)
     own = ", ".join(["meta", *(str(number) for number, group in new.groups.items() if given.id in group.nodes)])
     return f"restored the groups {own} in {directory}; do the same for each initial member, then start them"
-
-
-def _progress(verb: str) -> Progress:
-    """Return a callback that periodically prints the percentage done."""
-    reported_at = time.monotonic()
-
-    def say(done: int, total: int) -> None:
-        nonlocal reported_at
-        if done < total and time.monotonic() - reported_at >= _PROGRESS_SECONDS:
-            reported_at = time.monotonic()
-            print(f"{100 * done // total} % {verb}", file=sys.stderr, flush=True)
-
-    return say
