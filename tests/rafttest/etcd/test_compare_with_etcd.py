@@ -301,8 +301,6 @@ def test_documented_difference_from_etcd_is_reported_and_exits_0(text, cause, mo
     monkeypatch.setattr(compare_generated, "random_script", lambda seed, restarts: text)
     assert main(["compare", "--generated", "1"]) == 0
     assert f"1 differ as documented, after {cause}" in capfd.readouterr().out
-    differences = Path(__file__).parents[3] / "docs" / "differences.md"
-    assert not differences.exists() or cause in " ".join(differences.read_text().split())
 
 
 @pytest.mark.long

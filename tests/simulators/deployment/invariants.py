@@ -39,7 +39,7 @@ LAWS: Final = {
 
 
 class Exemption(Enum):
-    """Situations that replicas cannot detect. Each value is an item of "What cannot be known" in docs/deploying.md."""
+    """Situations that replicas cannot detect."""
 
     ALL_VOLUMES_LOST = "Whether all volumes were lost, or this is the first start."
     """Exempts from T1: an operator's mistakes have left every listed replica empty."""

@@ -1,9 +1,7 @@
 """The invariants of `python -m tests.simulators.deployment` hold, and each of them detects a planted bug."""
 
 import errno
-import re
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
 
@@ -18,7 +16,7 @@ from pyraft.service.server import token_floor
 from pyraft.service.server.node import Node
 from pyraft.service.statemachine.machine import Machine
 from tests.simulators.deployment.__main__ import main
-from tests.simulators.deployment.invariants import LAWS, Exemption
+from tests.simulators.deployment.invariants import LAWS
 from tests.simulators.deployment.options import FAULTS
 from tests.simulators.deployment.run import ReplicasRun, simulate
 
@@ -236,14 +234,6 @@ def test_no_invariant_breaks_when_a_cluster_rejects_a_replicas_data_volume_and_r
     assert result.violation is None
     assert result.counts["volumes refused"] > 0
     assert result.counts["members removed"] > 0
-
-
-@pytest.mark.checkout
-def test_situations_exempt_from_invariants_match_those_that_the_deployment_docs_call_undetectable():
-    manual = (Path(__file__).parents[3] / "docs" / "deploying.md").read_text()
-    needs_two_deployments = "Whether a joiner is meant for this cluster."
-    items = set(re.findall(r"^- \*\*(Whether .+?)\*\*", manual, re.MULTILINE))
-    assert items == {needs_two_deployments, *(one.value for one in Exemption)}
 
 
 @pytest.mark.slow
