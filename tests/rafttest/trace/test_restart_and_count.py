@@ -23,6 +23,15 @@ def test_deliver_msgs_with_count_takes_the_oldest_messages_per_node_and_keeps_th
     assert say(env, "deliver-msgs 2 count=1") == ["no messages"]
 
 
+def test_waiting_messages_are_one_list_in_their_order_which_a_test_may_change() -> None:
+    env = run(*TWO_APPENDS, "deliver-msgs 1", "tick-heartbeat 1", "process-ready 1", "deliver-msgs 1", env=led())
+    assert [message.to for message in env.messages] == [2, 3] * 3
+    env.messages.reverse()
+    del env.messages[3]
+    assert [line.split()[1] for line in say(env, "deliver-msgs 2")] == ["MsgHeartbeat", "MsgApp"]
+    assert [message.to for message in env.messages] == [3] * 3
+
+
 def test_count_option_of_deliver_msgs_counts_only_messages_of_the_given_type() -> None:
     env = run("tick-heartbeat 1", *TWO_APPENDS, env=led())
     (line,) = say(env, "deliver-msgs 2 type=MsgApp count=1")
@@ -43,8 +52,8 @@ def test_subclass_of_interaction_cluster_sees_only_as_many_messages_as_deliver_m
     seen: list[Message] = []
 
     class Watching(InteractionCluster):
-        def take(self, id: int, type: MessageType | None = None, *, drop: bool = False) -> list[Message]:
-            taken = super().take(id, type, drop=drop)
+        def take(self, id: int, type: MessageType | None = None, count=None, *, drop: bool = False) -> list[Message]:
+            taken = super().take(id, type, count, drop=drop)
             seen.extend(taken)
             return taken
 
