@@ -1,7 +1,6 @@
 """The test kit copes with the rules of Windows. The tests imitate each rule, so that they run on every system."""
 
 import errno
-import io
 import os
 import subprocess
 import sys
@@ -17,7 +16,6 @@ from examples.own_loop.test_simulation import Simulated
 from pyraft.command import shell_word
 from rafttest import loop_sim
 from rafttest.__main__ import main
-from rafttest.progress_bar import ProgressBar
 from rafttest.seeds import shell
 
 
@@ -141,16 +139,6 @@ def test_replay_exits_1_and_prints_no_error_if_its_stdout_pipe_is_closed(here, m
         print("left in the buffer", file=file, flush=True)
         assert (here / "output").read_bytes() == written
     assert capsys.readouterr().err == ""
-
-
-def test_the_progress_bar_is_erased_with_spaces(windows):
-    terminal = io.StringIO()
-    terminal.isatty = lambda: True
-    bar = ProgressBar(2, terminal)
-    bar.show("first")
-    bar.clear()
-    line = f"[{'.' * 30}] 0/2 first"
-    assert terminal.getvalue() == f"\r\r{line}\r{' ' * len(line)}\r"
 
 
 def test_reproduction_command_uses_no_posix_shell_syntax_on_windows(windows, monkeypatch):

@@ -5,7 +5,6 @@ import os
 import shutil
 import subprocess
 import sys
-import time
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -15,7 +14,6 @@ from sample_traces import BAD, GOOD, write
 import rafttest
 from rafttest import MalformedTraceError, run_trace
 from rafttest.__main__ import main
-from rafttest.progress_bar import ProgressBar
 from rafttest.trace.interaction.ready import MAX_PASSES
 
 
@@ -308,27 +306,16 @@ class Terminal(io.StringIO):
         return True
 
 
-def test_progress_bar_is_drawn_and_cleared_on_a_terminal() -> None:
-    terminal = Terminal()
-    bar = ProgressBar(2, terminal)
-    bar.show("first")
-    bar.show("first, a moment later")
-    bar.advance()
-    bar.clear()
-    bar.show("second")
-    bar.clear()
-    assert terminal.getvalue() == (
-        f"\r\x1b[K[{'.' * 30}] 0/2 first\r\x1b[K\r\x1b[K[{'#' * 15}{'.' * 15}] 1/2 second\r\x1b[K"
-    )
-
-
-def test_progress_prints_one_line_per_minute_to_a_pipe(monkeypatch: pytest.MonkeyPatch) -> None:
-    seconds = 0.0
-    monkeypatch.setattr(time, "monotonic", lambda: seconds)
-    pipe = io.StringIO()
-    bar = ProgressBar(9, pipe)
-    for seconds in (0.0, 59.0, 61.0, 62.0, 122.0):
-        bar.show(f"at {seconds:.0f} s")
-        bar.advance()
-        bar.clear()
-    assert pipe.getvalue() == "2/9 at 61 s\n4/9 at 122 s\n"
+@pytest.mark.parametrize("stream", [Terminal, io.StringIO])
+def test_only_a_terminal_gets_a_progress_bar_and_it_is_erased(stream, here, monkeypatch, capsys) -> None:
+    for name in ("a.txt", "b.txt"):
+        (here / name).write_text(GOOD)
+    errors = stream()
+    monkeypatch.setattr(sys, "stderr", errors)
+    assert main(["replay", "a.txt", "b.txt"]) == 0
+    assert capsys.readouterr().out.startswith("2 of 2 traces match")
+    if errors.isatty():
+        assert " 0/2 " in errors.getvalue()
+        assert errors.getvalue().split("\r")[-2].isspace()
+    else:
+        assert errors.getvalue() == ""

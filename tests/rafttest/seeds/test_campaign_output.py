@@ -1,12 +1,16 @@
 """The output of a simulation campaign for a failing seed."""
 
 import shlex
+import sys
 from argparse import ArgumentParser
 from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 
 from rafttest.__main__ import main
+from rafttest.cli import sim_host
+from rafttest.host_sim.run import NO_VERDICT
 from rafttest.seeds.campaign import Campaign, Simulator, add_arguments
 from rafttest.seeds.seed import Seed
 from rafttest.seeds.violation import Violation
@@ -79,6 +83,33 @@ def test_summary_names_the_lowest_seed_that_skipped_each_check(capsys):
         "unchecked in 3 of 4 seeds, first in seed 2: order",
         "unchecked in 1 of 4 seeds, first in seed 4: syncs",
     ]
+
+
+def play_with_gaps(runs, gaps):
+    """Run a campaign whose first `gaps` seeds have no verdict, and of which all skip some other check."""
+
+    def simulate(one, keeps_all):
+        unchecked = ["other", *([NO_VERDICT] if one.seed < gaps else [])]
+        return SimpleNamespace(events=1, trace_hash="", counts={}, violation=None, unchecked=unchecked)
+
+    with patch.object(sim_host, "simulate", simulate):
+        return main(["sim-host", "--seed", "0", "--runs", str(runs)])
+
+
+@pytest.mark.parametrize(("runs", "gaps", "code"), [(299, 50, 0), (300, 3, 0), (300, 4, 1), (500, 5, 0), (500, 6, 1)])
+def test_sim_host_counts_the_seeds_without_a_verdict_and_fails_if_they_are_too_many(runs, gaps, code, capsys):
+    assert play_with_gaps(runs, gaps) == code
+    said = capsys.readouterr().out
+    assert f"unchecked in {gaps} of {runs} seeds, first in seed 0: {NO_VERDICT}" in said
+    assert (f"failed: {gaps} of {runs} seeds are more than 1 %" in said) == bool(code)
+
+
+def test_campaign_draws_a_progress_bar_on_a_terminal_and_erases_it(monkeypatch, capsys):
+    monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
+    assert play_with_gaps(3, 0) == 0
+    drawn = capsys.readouterr().err
+    assert " 0/3 " in drawn
+    assert drawn.split("\r")[-2].isspace()
 
 
 FAILS = """
