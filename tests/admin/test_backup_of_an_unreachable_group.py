@@ -1,23 +1,40 @@
-"""The sign by which docs/reference/operations.md lets an operator notice an incomplete backup directory."""
+"""A backup of all groups into a used directory, while a member is down."""
 
 import pytest
 from admin_cluster import operated, patient  # noqa: F401
 from real_hosts import run
 
+from pyraft.admin import AdminClient
 from pyraft.host.backup import verify_all
 
 
 @pytest.mark.slow
-def test_backup_of_all_groups_succeeds_without_an_unreachable_group_and_its_output_shows_that(tmp_path):
+@pytest.mark.parametrize("is_command", [True, False])
+def test_group_of_a_member_that_is_down_keeps_its_earlier_file_and_a_destroyed_one_does_not(
+    tmp_path, caplog, is_command
+):
+    async def back_up(nodes):
+        if is_command:
+            assert (await nodes.at(1, "backup", tmp_path / "set", "--all")).code == 0
+        else:
+            async with AdminClient(nodes.servers[1].url) as admin:
+                await admin.backup_all(tmp_path / "set")
+        return {backup.group: backup for backup in verify_all(tmp_path / "set")}
+
     async def scenario():
-        async with operated(tmp_path, "shared") as nodes:
+        async with operated(tmp_path, "shared", "destroyed") as nodes:
             await (await nodes.open_group(3, "alone", founders=[3])).propose(b"x")
             await nodes.settle()
-            assert "group alone:" in (await nodes.at(1, "backup", tmp_path / "set", "--all")).out
+            first = await back_up(nodes)
             await nodes.stop(3)
-            done = await nodes.at(1, "backup", tmp_path / "set", "--all")
-            assert (done.code, "group alone:" in done.out) == (0, False)
-            assert [backup.group for backup in verify_all(tmp_path / "set")] == ["shared"]
-            assert (tmp_path / "set" / "alone.backup.old").exists()
+            for id in (1, 2):
+                await nodes.hosts[id].destroy_group("destroyed")
+            await nodes.settle()
+            await nodes.group(1, "shared").propose(b"more")
+            second = await back_up(nodes)
+            assert (sorted(second), second["alone"]) == (["alone", "shared"], first["alone"])
+            assert second["shared"].index > first["shared"].index
+            assert "group alone: no voter answers" in caplog.text
+            assert (tmp_path / "set" / "destroyed.backup.old").exists()
 
     run(scenario())
