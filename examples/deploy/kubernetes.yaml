@@ -35,6 +35,7 @@ kind: PodDisruptionBudget
 metadata:
   name: shop
 spec:
+  # A replacement pod is ready only once it votes, so the next eviction waits for that.
   maxUnavailable: 1
   selector:
     matchLabels: {app: shop}
@@ -49,6 +50,7 @@ spec:
   replicas: 3
   # One alone is never ready, at the first start or after an outage: the next must not wait for it.
   podManagementPolicy: Parallel
+  # Scaling to zero, as a restore and a recovery do, must lose no data.
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}
   selector:
     matchLabels: {app: shop}

@@ -61,10 +61,9 @@ def unit_values(key, unit="shop.service"):
     return re.findall(rf"^{key}=(.*)", (DEPLOY / unit).read_text(), re.M)
 
 
-def line_of_the_page(start):
-    """Return the rest of the line of docs/deploying.md or docs/operating.md that begins with `start`."""
-    text = "".join((ROOT / "docs" / page).read_text() for page in ("deploying.md", "operating.md"))
-    (rest,) = re.findall(rf"^{re.escape(start)}(.*)", text, re.M)
+def printed(title, start, page="docs/operating.md"):
+    """Return the rest of the line that begins with `start`, in a titled block of the manual."""
+    (rest,) = re.findall(rf"^{re.escape(start)}(.*)", code_of(page, title), re.M)
     return rest
 
 
@@ -295,7 +294,8 @@ class Kubernetes(Replicas):
 
     def run_job(self, survivor, file="recover.yaml"):
         """Run a job on the volume of one pod. Its placeholder is the one that the manual replaces."""
-        (placeholder,) = re.findall(rf"sed s/(\w+)/\S+/ {file} ", (ROOT / "docs" / "operating.md").read_text())
+        title = {"recover.yaml": "Recover the survivor", "readmit.yaml": "Readmit the old replicas"}[file]
+        (placeholder,) = re.findall(rf"sed s/(\w+)/\S+/ {file} ", code_of("docs/operating.md", title))
         text = (DEPLOY / file).read_text().replace(placeholder, f"shop-{survivor}")
         pod = yaml.safe_load(text)["spec"]["template"]["spec"]
         (container,), (volume,), (claim,) = pod["containers"], pod["volumes"], self.spec["volumeClaimTemplates"]
@@ -314,7 +314,9 @@ class Kubernetes(Replicas):
         return self._run_pod("backup.yaml")
 
     def restore(self, backup):
-        placeholder = line_of_the_page("sed s/CHOSEN/").removesuffix("/ restore.yaml | kubectl create -f -")
+        placeholder = printed("Restore on Kubernetes", "sed s/CHOSEN/").removesuffix(
+            "/ restore.yaml | kubectl create -f -"
+        )
         return self._run_pod("restore.yaml", chosen=placeholder.replace("$BACKUP", backup))
 
     def _run_pod(self, file, chosen=""):
@@ -349,19 +351,17 @@ class Compose(Replicas):
         return self.run_once(service["command"], service["environment"], mounts)
 
     def restore(self, backup):
-        line = line_of_the_page("docker compose run --rm --volume /mnt/backups:/backups:ro shop-0 ")
+        line = printed(
+            "Restore with Compose or systemd", "docker compose run --rm --volume /mnt/backups:/backups:ro shop-0 "
+        )
         mounts = self.mounts(0) | {"/backups": self.backups}
         return self.run_once(line.replace("$BACKUP", backup).split(), self.environment(0), mounts)
 
     def recover(self, number):
-        return self.execute(
-            number, "pyraft recover " + line_of_the_page("docker compose run --rm shop-2 pyraft recover ")
-        )
+        return self.execute(number, printed("Recover with Compose or systemd", "docker compose run --rm shop-2 "))
 
     def readmit(self, number):
-        return self.execute(
-            number, "pyraft readmit " + line_of_the_page("docker compose run --rm shop-0 pyraft readmit ")
-        )
+        return self.execute(number, printed("Readmit with Compose or systemd", "docker compose run --rm shop-0 "))
 
     def is_ready(self, number):
         _, *command = self.service(number)["healthcheck"]["test"]
@@ -383,7 +383,7 @@ class Systemd(Replicas):
         return self.run_once(line.split(), environment, self.mounts(0) | {writable: self.backups})
 
     def restore(self, backup):
-        line = "pyraft restore " + line_of_the_page("sudo /opt/shop/env/bin/pyraft restore ")
+        line = printed("Restore with Compose or systemd", "sudo /opt/shop/env/bin/")
         mounts = self.mounts(0) | {"/mnt/backups": self.backups}
         return self.run_once(line.replace("$BACKUP", backup).split(), {}, mounts)
 
@@ -394,8 +394,8 @@ class Systemd(Replicas):
         return self._run_offline(number, "readmit")
 
     def _run_offline(self, number, command):
-        rest = line_of_the_page(f"sudo -u shop /opt/shop/env/bin/pyraft {command} ")
-        return self.run_once(["pyraft", command, *rest.split()], {}, self.mounts(number))
+        line = printed(f"{command.title()} with Compose or systemd", "sudo -u shop /opt/shop/env/bin/")
+        return self.run_once(line.split(), {}, self.mounts(number))
 
     def environment(self, number):
         return dict(line.replace("%H", f"shop-{number}").split("=", 1) for line in unit_values("Environment"))

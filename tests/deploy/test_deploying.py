@@ -12,7 +12,18 @@ from pathlib import Path
 import pytest
 import yaml
 from code_blocks import code_of
-from replicas import DEPLOY, ROOT, Compose, Kubernetes, Systemd, image_command, pod_of_job, resources, unit_values
+from replicas import (
+    DEPLOY,
+    ROOT,
+    Compose,
+    Kubernetes,
+    Systemd,
+    image_command,
+    pod_of_job,
+    printed,
+    resources,
+    unit_values,
+)
 
 JOBS = ("recover.yaml", "readmit.yaml", "backup.yaml", "restore.yaml")
 IS_EXTENDED = bool(os.environ.get("PYRAFT_TEST_EXTENDED"))
@@ -75,13 +86,13 @@ def grow_and_shrink(pods):
     assert (sorted(voters), sorted(learners)) == ([0, 1, 2], [3, 4])
     pods.scale(3)
     pods.wait_for_the_worker()
-    done = pods.execute(0, command_of_the_page("pyraft remove"))
+    done = pods.execute(0, removal())
     assert done.returncode == 0, done.stderr
     assert pods.members() == [voters, {}]
 
 
-def command_of_the_page(start):
-    return re.search(rf"^kubectl exec shop-0 -- ({start}.*)", (ROOT / "docs" / "deploying.md").read_text(), re.M)[1]
+def removal():
+    return printed("Add and remove learners", "kubectl exec shop-0 -- ", "docs/deploying.md")
 
 
 def rotate(pods):
@@ -299,7 +310,7 @@ def test_kubernetes_cluster_scales_from_three_voters_to_five_and_back_under_load
         pods.scale(5)
         pods.wait_until_ready()
         assert sorted(pods.members()[0]) == [0, 1, 2, 3, 4]
-        assert pods.execute(0, command_of_the_page("pyraft remove")).returncode == 0
+        assert pods.execute(0, removal()).returncode == 0
         pods.scale(3)
         pods.set_variable("PYRAFT_FOUNDERS", three)
         pods.roll()

@@ -1,4 +1,4 @@
-"""The tables of docs/metrics.md, from what the collectors yield for a node that has nothing."""
+"""The tables of docs/reference/metrics.md, from what the collectors yield for a node that has nothing."""
 
 from unittest.mock import MagicMock
 

@@ -9,18 +9,16 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from code_blocks import blocks_in
+from code_blocks import code_of
 from test_manual_steps import DOCS, is_as_shown
 
 from pyraft.processes import free_ports
 
 END = "-- end of step --"
-RESTORE_HEADING = "Restore replicas with generated ids"
 
 
-def with_free_ports(text):
+def with_ports(text, ports):
     """Replace both ways in which the page writes a port: 9021, and 902$1."""
-    ports = free_ports(9)
     for stem, three in {"902": ports[:3], "802": ports[3:6], "912": ports[6:]}.items():
         words = sorted(map(str, three))  # replica 1 must have the address that sorts first
         text = text.replace(f":{stem}$1", f":$(echo {','.join(words)} | cut -d, -f$1)")
@@ -53,14 +51,13 @@ def run_in_one_shell(commands, directory):
 
 @pytest.mark.long
 def test_documented_commands_back_up_and_restore_three_local_replicas_with_the_documented_output(tmp_path):
-    _, rest = (DOCS / "operating.md").read_text().split(f"### {RESTORE_HEADING}\n")
-    restore, _ = rest.split("\n##", 1)
-    steps = []
-    for block in blocks_in(with_free_ports((DOCS / "deploying.md").read_text() + restore)):
-        if block.title:
-            (tmp_path / block.title).write_text(block.code)
-        elif block.language == "console":
-            steps += [step.split("\n", 1) for step in re.split(r"^\$ ", block.code, flags=re.MULTILINE)[1:]]
+    files = {name: code_of("docs/deploying.md", name) for name in ("replica.sh", "colour.py")}
+    session = code_of("docs/deploying.md", "Start the local replicas")
+    session += code_of("docs/operating.md", "Restore the local replicas")
+    ports = free_ports(9)
+    for name, code in files.items():
+        (tmp_path / name).write_text(with_ports(code, ports))
+    steps = [step.split("\n", 1) for step in re.split(r"^\$ ", with_ports(session, ports), flags=re.MULTILINE)[1:]]
     assert steps
     # The shipped script must work in this shell too, where the secret's path is relative.
     script = DOCS.parent / "examples" / "deploy" / "backup.sh"

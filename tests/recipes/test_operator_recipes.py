@@ -4,7 +4,6 @@ A test takes the printed code where there is some. Where the advice is prose, a 
 """
 
 import asyncio
-import re
 import shutil
 import ssl
 import time
@@ -14,7 +13,7 @@ from itertools import permutations, product
 import pytest
 import trustme
 from certificates import files
-from code_blocks import ROOT
+from code_blocks import code_of
 
 from pyraft.host import Host, HostOptions
 from pyraft.host.backup import restore, save
@@ -87,7 +86,7 @@ class Counter:
 
 
 def test_counter_that_jumps_as_printed_repeats_no_number_when_one_file_is_restored_twice(tmp_path):
-    [jump] = re.findall(r"Propose a jump[^`]*`([^`]*)`", (ROOT / "docs/operating.md").read_text("utf-8"))
+    jump = code_of("docs/operating.md", "The counter's next value")
     founders, backup, numbers = {1: "127.0.0.1:0"}, tmp_path / "counter.backup", []
 
     async def serve(directory, *, is_restored):

@@ -1,4 +1,4 @@
-"""Store and client metrics, served at `/-/metrics` after those of `pyraft.admin`. See docs/metrics.md.
+"""Store and client metrics, served at `/-/metrics` after those of `pyraft.admin`. See docs/reference/metrics.md.
 
 Each row of a table below is a metric: name, help, labels, and the function that reads its values.
 """
