@@ -14,7 +14,7 @@ from small_snapshots import FILES, GROUP, archive, assert_whole, begin, finish, 
 from pyraft.disk.directory import DataDirectoryError, kind_of
 from pyraft.disk.files import DiskFiles
 from pyraft.disk.identity import group_number
-from pyraft.host.backup import ArchiveError, SetWriter, restore, save_archive, verify, verify_all
+from pyraft.host.backup import SetWriter, restore, save_archive, verify, verify_all
 from pyraft.host.log.first_start import leave_kind_open, take_kind
 from pyraft.host.log.kinds import choose_kind, find_kind
 from pyraft.host.snapshots.manifest import Blocks
@@ -211,20 +211,17 @@ def test_new_backup_set_is_whole_once_it_has_its_list():
 
 
 @pytest.mark.parametrize("keep_others", [False, True])
-def test_replaced_backup_set_is_the_new_one_once_its_list_is_and_never_passes_as_a_mixture(keep_others):
+def test_replaced_backup_set_is_always_the_old_or_the_new_one_and_the_next_writer_keeps_it(keep_others):
+    old, new = {"a": 5, "b": 5, "c": 5}, {"a": 9, "b": 9} | ({"c": 5} if keep_others else {})
+
     def prepare(root):
         back_up(["a", "b", "c"], 5, root)
-        (root / "old list").write_bytes((root / "set" / "contents.json").read_bytes())
 
     def check(root, acknowledged):
-        archives = {backup.group: backup.index for backup in map(verify, root.glob("set/*.backup"))}
-        assert archives.keys() >= {"a", "b"}
-        if "done" in acknowledged or (root / "set" / "contents.json").read_bytes() != (root / "old list").read_bytes():
-            assert indexes_in_set(root) == {"a": 9, "b": 9} | ({"c": 5} if keep_others else {})
-        elif archives == {"a": 5, "b": 5, "c": 5}:
-            assert indexes_in_set(root) == archives
-        else:
-            with pytest.raises(ArchiveError):
-                indexes_in_set(root)
+        found = indexes_in_set(root)
+        assert found == new or (found == old and "done" not in acknowledged)
+        SetWriter(root / "set")
+        assert indexes_in_set(root) == found
+        assert {backup.group: backup.index for backup in map(verify, root.glob("set/*.backup"))} == found
 
     PowerCuts(check, prepare).during(partial(back_up, ["a", "b"], 9, keep_others=keep_others))
