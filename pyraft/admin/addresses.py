@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import ipaddress
 from urllib.parse import urlsplit
 
+from pyraft.net import open_ports
 from pyraft.user_input import quoted, typed_text
 
 
@@ -31,10 +31,7 @@ def join_address(host: str, port: int) -> str:
 
 def is_loopback(host: str) -> bool:
     """Return True if `host` is a loopback address or `localhost`."""
-    try:
-        return ipaddress.ip_address(host.strip("[]")).is_loopback
-    except ValueError:
-        return host.lower() == "localhost"
+    return open_ports.is_loopback(f"{host}:0")
 
 
 def is_wildcard(host: str) -> bool:
