@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 from control_plane import ControlPlane
-from replicas import DEPLOY, ROOT, line_of_the_page
+from replicas import DEPLOY, ROOT, printed
 
 PROGRAMS = os.environ.get("PYRAFT_TEST_KUBERNETES")
 MANIFESTS = {"shop": DEPLOY / "kubernetes.yaml", "raftexample": ROOT / "examples/raftexample/deploy/kubernetes.yaml"}
@@ -44,7 +44,8 @@ def test_jobs_are_scheduled_and_do_not_count_as_replicas(cluster):
     cluster.begin(1, tainted=True)
     cluster.kubectl("apply", "-f", MANIFESTS["shop"], "-f", DEPLOY / "backup.yaml")
     cluster.placement("app=shop", 3)
-    cluster.kubectl("create", "job", *line_of_the_page("kubectl create job ").split())
+    job = printed("Schedule the backups", "kubectl create job ", "docs/deploying.md")
+    cluster.kubectl("create", "job", *job.split())
     cluster.kubectl("create", "-f", DEPLOY / "restore.yaml")
     cluster.kubectl("create", "-f", "-", text=(DEPLOY / "recover.yaml").read_text().replace("SURVIVOR", "shop-2"))
     cluster.kubectl("create", "-f", "-", text=(DEPLOY / "readmit.yaml").read_text().replace("REPLICA", "shop-1"))
