@@ -83,7 +83,7 @@ class LogStore(Protocol):
     Opening a store must sync its contents to disk. A killed process may have left data unsynced, and the node relies on
     that data in its answers to other nodes without writing it again.
 
-    Test your implementation with `rafttest.storage`, as docs/host/networks-and-logs.md describes.
+    Test your implementation with `rafttest.storage`, as docs/host/reference.md describes.
     """
 
     @property

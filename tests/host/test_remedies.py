@@ -1,4 +1,4 @@
-"""Conditions that docs/troubleshooting.md and docs/host/limits.md attach to their advice, each followed and ignored."""
+"""Conditions that docs/troubleshooting.md and docs/host/reference.md attach to their advice, each followed and ignored."""
 
 import asyncio
 import shutil

@@ -1,13 +1,13 @@
-"""Follows docs/host/first-host.md word by word, from a wheel and in an empty directory."""
+"""Follows docs/host/guide.md word by word, from a wheel and in an empty directory."""
 
 from __future__ import annotations
 
+import asyncio
 import re
 import signal
-import socket
 import subprocess
 import time
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from importlib.metadata import distributions
 from pathlib import Path
 
@@ -15,15 +15,13 @@ import pytest
 from code_blocks import blocks_in
 from installing import build_wheel, copy_source, install
 
+from pyraft.host import Client
 from pyraft.processes import free_ports
 
 ROOT = Path(__file__).parents[2]
-PAGE = ROOT / "docs" / "host" / "first-host.md"
+PAGE = ROOT / "docs" / "host" / "guide.md"
 
 pytestmark = [pytest.mark.long, pytest.mark.checkout]
-
-INSTALL = ["python3 -m venv env", "env/bin/pip install ../pyraft"]
-"""The first commands of the page, which the fixture `folder` follows without a package registry."""
 
 
 @pytest.fixture(scope="module")
@@ -59,21 +57,18 @@ class Reader:
     def start(self, command: str, terminals: ExitStack) -> subprocess.Popen[str]:
         """Type a command into a terminal of its own; what still runs when `terminals` close is killed."""
         process = subprocess.Popen(
-            command.split(), cwd=self.folder, text=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT
+            f"env/bin/{command}".split(), cwd=self.folder, text=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT
         )
         terminals.enter_context(process)
         terminals.callback(process.kill)
         return process
 
-    def value(self) -> str:
-        """Ask the first node, which opens its port a moment after it has named a leader."""
-        for _ in range(600):
-            with suppress(ConnectionRefusedError), socket.create_connection(("127.0.0.1", self.base + 1)) as connection:
-                connection.sendall(b"get\n")
-                if (answer := connection.makefile().readline()).startswith("ok "):
-                    return answer
-            time.sleep(0.1)
-        raise AssertionError("node 1 does not answer")
+    def value(self) -> int:
+        async def read() -> int:
+            async with Client([f"127.0.0.1:{self.base + node}" for node in (1, 2, 3)], seconds=120) as client:
+                return int(await client.read())
+
+        return asyncio.run(read())
 
 
 def test_a_single_node_keeps_its_count_between_runs(folder: Path) -> None:
@@ -90,27 +85,21 @@ def test_a_single_node_keeps_its_count_between_runs(folder: Path) -> None:
 
 def test_each_increment_counts_once_when_the_leader_is_killed_under_load(folder: Path) -> None:
     reader = Reader(folder)
-    first, servers, (load,) = reader.commands
-    assert first == INSTALL
+    servers, (load,) = reader.commands
     with ExitStack() as terminals:
         nodes = [reader.start(command, terminals) for command in servers]
         leader = int(read_until(nodes[0], r"group counter: node (\d) leads term \d+"))
-        assert reader.value() == "ok 0\n"
-        with socket.create_connection(("127.0.0.1", reader.base + 1)) as connection, connection.makefile() as answers:
-            for mistyped in (b"add 1 1 5x\n", b"add 1 x 5\n", b"add 5\n", b"\xff\n"):
-                connection.sendall(mistyped)
-                assert answers.readline().startswith("no ")
+        assert reader.value() == 0
         adding = reader.start(load, terminals)
-        while (before := reader.value()) == "ok 0\n" and adding.poll() is None:
+        while (before := reader.value()) == 0 and adding.poll() is None:
             time.sleep(0.05)
         nodes[leader - 1].send_signal(signal.SIGKILL)
-        assert 0 < int(before.split()[1]) < 10_000, "it was to be killed under load"
+        assert 0 < before < 2000, "it was to be killed under load"
         output, _ = adding.communicate(timeout=300)
-        assert "asking again" in output
-        assert output.splitlines()[-1] == "10000"
+        assert output.splitlines()[-1] == "2000", output
         nodes[leader - 1].wait()
         read_until(reader.start(servers[leader - 1], terminals), r"group counter: node (\d) leads")
-        assert reader.value() == "ok 10000\n"
+        assert reader.value() == 2000
 
 
 def read_until(process: subprocess.Popen[str], pattern: str) -> str:

@@ -1,19 +1,16 @@
 """The advice on a host's state machines, groups and threads holds through the fault that it is about."""
 
-import ast
 import asyncio
-import re
 import sqlite3
 from contextlib import closing
 
 import pytest
-from code_blocks import ROOT, code_of
+from code_blocks import code_of
 from disk_setup import killed
 from host_cluster import Notebook
-from printed_code import load, part_of
 from virtual_hosts import address, play
 
-from pyraft.host import BlockingHost, GroupError, NotServedError, Request, SqliteStateMachine, Versions
+from pyraft.host import GroupError, NotServedError, Request, SqliteStateMachine, Versions
 
 INSERT = 'connection.execute("INSERT INTO names VALUES (?)", (request.data,))'
 
@@ -163,10 +160,6 @@ def test_old_code_that_returns_misreads_a_new_kind_of_request_unless_a_version_s
 
 
 def test_founders_of_the_cluster_join_a_group_of_other_nodes_without_creating_a_second_one():
-    page = (ROOT / "docs/host/members.md").read_text(encoding="utf-8")
-    advice = re.search(r"open it with\s`founders=(.*?)`", page)
-    founders = ast.literal_eval(advice[1]) if advice else None
-
     async def scenario(hosts):
         for id in range(1, 6):
             await hosts.start(id, "main")
@@ -178,7 +171,7 @@ def test_founders_of_the_cluster_join_a_group_of_other_nodes_without_creating_a_
         await hosts.propose(4, b"first", "orders")
 
         for id in (1, 2):
-            await hosts.open_group(id, "orders", founders=founders)
+            await hosts.open_group(id, "orders", founders=[])
         for _ in range(3):
             with pytest.raises(NotServedError):
                 await hosts.propose(1, b"too early", "orders")
@@ -219,16 +212,3 @@ def test_replica_gets_a_request_after_a_local_failure_only_if_apply_raises(raise
         assert await hosts.read(3) == ([b"acknowledged"] if raises else [])
 
     play(scenario)
-
-
-@pytest.mark.slow
-def test_result_of_the_printed_read_does_not_change_with_the_state():
-    usernames = load(code_of("docs/host/state-machines.md", "usernames.py"))
-    names = usernames.Usernames()
-    look = part_of(code_of("docs/host/threads.md", "blocking.py"), ast.FunctionDef, "copy_names")
-    with BlockingHost(usernames.OPTIONS) as host:
-        group = host.open_group("names", names)
-        group.propose(b"ada").result()
-        taken = group.read(load(look, names=names).copy_names).result()
-        group.propose(b"bob").result()
-    assert [*taken] == ["ada"]

@@ -11,7 +11,7 @@ from code_blocks import code_of
 from printed_code import FASTAPI, load, shop
 from virtual_hosts import play
 
-from pyraft.host import BlockingHost, ClientNumber, GroupOptions, NotServedError, SessionExpiredError
+from pyraft.host import BlockingHost, ClientNumber, GroupOptions, HostOptions, NotServedError, SessionExpiredError
 from pyraft.service import LockLostError, Service, Table
 from rafttest.service import run, start_cluster
 from rafttest.virtual.connection import OUTSIDE
@@ -85,25 +85,25 @@ def test_only_call_of_a_client_was_applied_although_its_session_has_expired():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("has_session", "expected"), [(True, b"yours"), (False, b"taken")])
+@pytest.mark.parametrize(("has_session", "expected"), [(True, b"5"), (False, b"10")])
 def test_request_whose_future_was_cancelled_is_applied_again_unless_it_is_repeated_in_a_session(has_session, expected):
-    usernames = load(code_of("docs/host/state-machines.md", "usernames.py"))
+    counter = load(code_of("docs/host/guide.md", "counter.py"))
     applying, cancelled = threading.Event(), threading.Event()
 
-    class Slow(usernames.Usernames):
+    class Slow(counter.Counter):
         def apply(self, requests):
             applying.set()
             cancelled.wait(10)
             return super().apply(requests)
 
-    with BlockingHost(usernames.OPTIONS) as host:
+    with BlockingHost(HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:0"}, data_dir=None)) as host:
         group = host.open_group("names", Slow())
         more = {"client": ClientNumber(host.call(group.group.register_client()).result(), 1)} if has_session else {}
-        reply = group.propose(b"ada", **more)
+        reply = group.propose(b"5", **more)
         assert applying.wait(10)
         assert reply.cancel()
         cancelled.set()
-        assert group.propose(b"ada", **more).result() == expected
+        assert group.propose(b"5", **more).result() == expected
 
 
 # -- a service
