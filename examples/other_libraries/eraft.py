@@ -2,7 +2,17 @@
 
 Outside a checkout, import the store from `pyraft.examples.shardkv`.
 
-python -m examples.other_libraries.eraft
+    python -m examples.other_libraries.eraft
+
+- `ERaftMetaServer` and `ERaftKvServer` are one `Node`. `Slot` is `SlotStatus`, and `config_version` is
+  `ClusterMap.version`.
+- Join, Leave, Move and Query are `ctl join`, `leave`, `move` and `status`. `ShardGroupMembersChangeReq` is
+  `ctl members`, or `ctl replace` for all groups.
+- PUT, GET, DEL and SCAN are `ShardClient.put`, `get`, `delete` and `scan`. The gRPC service `EraftKv` is in
+  examples/shardkv/rpc/eraftkv.proto.
+- `kv_db_path`, `log_db_path` and `tick_interval` are `serve --state-dir`, `--data-dir` and `--tick-seconds`.
+  `--state rocksdb` keeps the keys in RocksDB.
+- `RaftServer` is `RawNode`, `RaftNetworkInterface` is `Streams`, and `LogStoreInterface` is `LogStore`.
 """
 
 import asyncio

@@ -1,6 +1,13 @@
 """A key-value store for users of floyd. The comments in `main` name floyd's calls.
 
-python -m examples.other_libraries.floyd
+    python -m examples.other_libraries.floyd
+
+- `Options{members, local_ip, local_port, path}` is `HostOptions(founders=, node=, data_dir=)`, and `single_mode` is one
+  initial member. Redirection to the leader is automatic, unless `forward=False`.
+- `Write` and `Delete` are `propose`, `Read` is `read()`, and `DirtyRead` is `read(max_age=math.inf)`.
+- `GetLeader` and `IsLeader` are `group.leader`, and `GetServerStatus` is `group.status()` with `host.peers()`.
+- `AddServer` and `RemoveServer` are `group.change`, and `GetAllServers` is `group.members`.
+- `FloydWorker` is `serve_clients`, with `Client`.
 """
 
 import asyncio

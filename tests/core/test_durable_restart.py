@@ -1,4 +1,4 @@
-"""A durable state machine that restarts as docs/storage.md says, wherever its process has died."""
+"""A durable state machine that restarts as docs/ready.md says, wherever its process has died."""
 
 import json
 from itertools import count
@@ -23,7 +23,7 @@ from raftpb import (
     encode_conf_change,
 )
 
-PAGE = Path(__file__).parents[2] / "docs" / "storage.md"
+PAGE = Path(__file__).parents[2] / "docs" / "ready.md"
 SNAPSHOT = Snapshot(b'["old"]', SnapshotMetadata(ConfState([1, 2]), 5, 1))
 
 

@@ -3,12 +3,10 @@
 import io
 import json
 import math
-import re
 from functools import partial
 from random import Random
 
 import pytest
-from code_blocks import ROOT
 
 from examples import maelstrom_node
 from examples.maelstrom_node import MALFORMED, NOT_SUPPORTED, TIMEOUT, UNAVAILABLE, Node
@@ -245,10 +243,9 @@ def exceeds_a_datagram(message):
 
 @pytest.fixture
 def udp_group(monkeypatch):
-    """A group with the options that the manual gives for UDP, and without snapshots."""
-    sizes = re.findall(r"`(max_\w+)=(\d+)`", (ROOT / "docs" / "transport.md").read_text(encoding="utf-8"))
+    """A group with the options for UDP, and without snapshots."""
     monkeypatch.setattr(Storage, "snapshot_entries", 10_000)
-    group = Group(monkeypatch, disable_proposal_forwarding=False, **{name: int(size) for name, size in sizes})
+    group = Group(monkeypatch, disable_proposal_forwarding=False, **maelstrom_node.UDP_OPTIONS)
     group.loses = exceeds_a_datagram
     return group
 

@@ -14,5 +14,5 @@ PROGRAMS = sorted(path.stem for path in (ROOT / "examples" / "other_libraries").
 def test_each_example_program_prints_its_documented_output(name):
     module = f"examples.other_libraries.{name}"
     output = subprocess.check_output([sys.executable, "-m", module], cwd=ROOT, text=True, timeout=120)
-    shown = [block.code for block in blocks_of("docs/other-libraries.md", "console")]
-    assert f"$ python -m {module}\n{output}" in shown
+    shown = [step for block in blocks_of("docs/other-libraries.md", "console") for step in block.code.split("$ ")]
+    assert f"python -m {module}\n{output}" in shown

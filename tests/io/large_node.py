@@ -1,4 +1,4 @@
-"""`large_node.py ID MIB PORT...`: a loop with a large state, which stores its snapshots as docs/snapshots.md does.
+"""`large_node.py ID MIB PORT...`: a loop with a large state, which stores its snapshots in a thread, in pieces.
 
 The leader proposes all the time. A line on standard input adds the last node. Each node prints its progress as JSON.
 """

@@ -1,14 +1,14 @@
-"""`Clocked` of docs/reference/core.md, as it is printed, with a `Transport` and each driver. Time is virtual."""
+"""`Clocked` of examples/lease_clock.py with a `Transport` and each driver. Time is virtual."""
 
 import asyncio
 from random import Random
 
 import pytest
 import test_links
-from code_blocks import code_of
 from test_links import address, virtual
 from waiting import until
 
+from examples import lease_clock
 from pyraft import Config, Duties, MemoryStorage, RawNode, ReadOnlyOption, ReadyLoop, aio
 from pyraft.io import Transport
 from raftpb import ConfState, HardState, Snapshot, SnapshotMetadata
@@ -22,6 +22,11 @@ LEARNER = 4
 TURN_SECONDS = 0.03
 
 
+@pytest.fixture(autouse=True)
+def virtual_clock(network, monkeypatch):
+    monkeypatch.setattr(lease_clock, "monotonic", network.loop.time)
+
+
 class Member(Duties):
     """Without `is_wrapped`, the driver has the bare node, and only the loop catches up, at the start of each turn."""
 
@@ -31,9 +36,7 @@ class Member(Duties):
         self.log.set_hard_state(HardState(1, 0, 1))
         leases = ReadOnlyOption.ReadOnlyLeaseBased
         self.raw = RawNode(Config(id=id, storage=self.log, read_only_option=leases, random=Random(id)))
-        exec(code_of("docs/reference/core.md", "lease_clock.py"), names := {})
-        names["monotonic"] = network.loop.time
-        self.clock = names["Clocked"](self.raw)
+        self.clock = lease_clock.Clocked(self.raw)
         self.node = self.clock if is_wrapped else self.raw
         self.turn_lock = asyncio.Lock()
         machine = VirtualMachine(network, id)

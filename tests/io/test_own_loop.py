@@ -1,4 +1,4 @@
-"""The program and the commands of docs/guide/own-loop.md, run as the page shows them."""
+"""The program and the commands of docs/own-loop.md, run as the page shows them."""
 
 import os
 import re
@@ -13,12 +13,12 @@ from pathlib import Path
 from threading import Event
 
 import pytest
-from code_blocks import ROOT, blocks_of
+from code_blocks import blocks_of, code_of
 from waiting import blocking_until
 
 from pyraft.processes import free_ports
 
-PAGE = "docs/guide/own-loop.md"
+PAGE = "docs/own-loop.md"
 MISTYPED = [b"", b"set", b"set a", b"get", b"add", b"add x", b"add 0", b"remove -1", b"add " + b"9" * 5000, b"\xff a"]
 
 
@@ -28,42 +28,26 @@ def at(text, base):
     return re.sub("7100|8100", lambda match: str(ports[match[0]]), text)
 
 
-def patched(text, diff):
-    old, new = ("".join(line[1:] for line in diff.splitlines(keepends=True) if line[0] != sign) for sign in "+-")
-    assert text.count(old) == 1, diff
-    return text.replace(old, new)
-
-
 def follow_steps():
-    """Return the reader's files at the end, a script that does all that the reader does, and its expected output."""
+    """Return a script that does all that the reader does, and its expected output."""
     files, script, output = {}, "", ""
     for block in blocks_of(PAGE):
         name, text = block.title, block.code
         if name:
             files[name] = f"{files[name]}\n\n{text}" if name in files else text
             script += f"cat >{name} <<'END'\n{files[name]}END\n"
-        elif block.language == "diff":
-            files["node.py"] = patched(files["node.py"], text)
-            script += f"cat >node.py <<'END'\n{files['node.py']}END\n"
         elif block.language == "console":
             lines = text.splitlines(keepends=True)
             script += "".join(line[2:] for line in lines if line.startswith("$ "))
             output += "".join(line for line in lines if not line.startswith("$ "))
-    return files, script, output
-
-
-def test_tutorial_steps_produce_the_complete_program():
-    files, _, _ = follow_steps()
-    assert files["node.py"] == finished_program()
-    assert max(len(line) for text in files.values() for line in text.splitlines()) <= 88
-    assert ";" not in finished_program()
+    return script, output
 
 
 @pytest.mark.long
 @pytest.mark.posix
 def test_tutorial_commands_print_the_documented_output(tmp_path):
     base = free_ports(20)[0]
-    _, script, expected = follow_steps()
+    script, expected = follow_steps()
     script = at(script, base)
     environment = {**os.environ, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
     with subprocess.Popen(
@@ -95,7 +79,7 @@ def retry(port, command):
 
 
 def finished_program():
-    return (ROOT / "docs/guide/node.py").read_text()
+    return code_of(PAGE, "node.py")
 
 
 @pytest.mark.long

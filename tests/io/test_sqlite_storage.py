@@ -1,4 +1,4 @@
-"""pyraft.io.SqliteStorage, by the rules of docs/storage.md."""
+"""pyraft.io.SqliteStorage, by the rules of docs/own-io.md."""
 
 import os
 import shutil

@@ -14,7 +14,7 @@ from raftpb import ConfChange, EntryType, HardState, MessageType, decode_change
 
 
 def run_with_asynchronous_writes(nodes, defer_commit):
-    """Sync a MsgStorageAppend only if it has responses, like the loop in docs/reference/core.md."""
+    """Sync a MsgStorageAppend only if it has responses, like examples/threads/async_writes.py."""
 
     def deliver(message):
         with suppress(StepError):

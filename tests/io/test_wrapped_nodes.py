@@ -3,8 +3,8 @@
 from contextlib import closing
 
 import pytest
-from code_blocks import code_of
 
+from examples import lease_clock
 from pyraft import Config, Duties, MemoryStorage, Peer, RawNode, ReadyLoop
 from pyraft.io import Transport
 from rafttest.record import Player, RecordingNode, read_segment
@@ -31,11 +31,13 @@ class NamedRaw:
         return getattr(self.raw, name)
 
 
+@pytest.fixture(autouse=True)
+def clock_by_which_a_tick_is_always_due(monkeypatch):
+    monkeypatch.setattr(lease_clock, "monotonic", iter(range(10_000)).__next__)
+
+
 def clocked(node):
-    """Return the manual's wrapper, with a clock by which a tick is always due."""
-    exec(code_of("docs/reference/core.md", "lease_clock.py"), names := {})
-    names["monotonic"] = iter(range(10_000)).__next__
-    return names["Clocked"](node, 1)
+    return lease_clock.Clocked(node, 1)
 
 
 def commit_a_write(node, log):

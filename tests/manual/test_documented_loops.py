@@ -1,9 +1,10 @@
-"""The Ready loops of short-loops.md and ready.md, and the program of first-tables.md, run as they are printed."""
+"""The programs of the first use, and that of the service's guide, run as they are printed."""
 
 from __future__ import annotations
 
 import os
 import re
+import shutil
 import subprocess
 import sys
 from collections import deque
@@ -27,8 +28,8 @@ from raftpb import ConfChange, ConfChangeType, ConfState, Entry, EntryType, Snap
 README = Path(__file__).parents[2] / "README.md"
 READY = README.parent / "docs" / "ready.md"
 FIRST_TABLES = READY.parent / "service" / "guide.md"
-SNAPSHOTS = READY.with_name("snapshots.md")
-SHORT_LOOPS = READY.with_name("short-loops.md")
+TUTORIAL = READY.with_name("own-loop.md")
+DURABLE = README.parent / "examples" / "durable_node.py"
 NAMES = {name: getattr(package, name) for package in (pyraft, raftpb) for name in package.__all__}
 
 
@@ -80,7 +81,7 @@ class Member:
         exec(self.loop, self.scope)
 
     def compact(self, spare: int) -> None:
-        exec(code_of(SNAPSHOTS, "compact.py"), self.scope)
+        exec(code_of(READY, "compact.py"), self.scope)
         self.scope["snapshot_and_compact"](self.node, self.log, b" ".join(self.applied), spare)
 
     def running(self) -> bool:
@@ -148,7 +149,7 @@ class Group:
         return {id: member.applied for id, member in self.members.items()}
 
 
-@pytest.mark.parametrize(("file", "title"), [(SHORT_LOOPS, "loop.py"), (READY, "ready_loop.py")])
+@pytest.mark.parametrize(("file", "title"), [(TUTORIAL, "loop.py"), (READY, "ready_loop.py")])
 def test_example_loop_prints_the_output_in_its_final_comment(
     file: Path, title: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -157,19 +158,12 @@ def test_example_loop_prints_the_output_in_its_final_comment(
     assert capsys.readouterr().out == text.rpartition("# ")[2]
 
 
-@pytest.mark.parametrize(
-    ("page", "title", "make_duties"),
-    [
-        ("docs/ready.md", "ready_loop.py", lambda names, _, members: names["Words"](members)),
-        ("docs/membership.md", "add_member.py", lambda names, node_id, members: names["Member"](node_id, members)),
-    ],
-)
-def test_channel_within_one_process_outlives_the_absence_and_the_restart_of_a_peer(page, title, make_duties):
-    exec(code_of(page, title), names := {"__name__": "example"})
+def test_channel_within_one_process_outlives_the_absence_and_the_restart_of_a_peer():
+    exec(code_of(READY, "ready_loop.py"), names := {})
     loop, members, logs = pyraft.ReadyLoop(), {}, {id: MemoryStorage() for id in (1, 2, 3)}
 
     def start(id):
-        members[id] = loop.add(RawNode(Config(id=id, storage=logs[id])), logs[id], make_duties(names, id, members))
+        members[id] = loop.add(RawNode(Config(id=id, storage=logs[id])), logs[id], names["Words"](members))
         return members[id].node
 
     for id in logs:
@@ -192,19 +186,45 @@ def test_node_in_the_docstring_of_the_package_applies_its_proposal_once(capsys):
     assert capsys.readouterr().out == "hello\n"
 
 
-@pytest.mark.parametrize("page", ["README.md", "docs/index.md"])
-def test_readme_and_index_show_a_verbatim_excerpt_of_the_durable_loop(page):
-    assert indent(code_of(page, "From durable.py"), "    ") in code_of(SHORT_LOOPS, "durable.py")
+def test_readme_shows_a_verbatim_excerpt_of_the_durable_loop():
+    (excerpt,) = (block.code for block in blocks_of(README) if block.title.startswith("From durable"))
+    assert indent(excerpt, "    ") in DURABLE.read_text()
+
+
+@pytest.mark.long
+def test_documented_test_of_a_storage_passes(tmp_path):
+    if sys.platform != "linux" or not shutil.which("cc"):
+        pytest.skip("check_crashes needs Linux and a C compiler")
+    code = code_of("docs/own-io.md", "test_my_storage.py")
+    (tmp_path / "test_my_storage.py").write_text(code.replace("states=500", "states=5"))
+    program = "import test_my_storage as m; m.test_my_storage()"
+    subprocess.run([sys.executable, "-c", program], cwd=tmp_path, timeout=300, check=True)
+
+
+WITH_AIO = """\
+-from pyraft import Config, Peer, ProposalDroppedError, RawNode
++from pyraft import Config, Peer, RawNode, aio
+ ...
+-    node = RawNode(Config(id=id, storage=storage))
++    config = Config(id=id, storage=storage)
+     if storage.last_index() == 0:
+-        node.bootstrap([Peer(member) for member in PEERS])
++        node = aio.start_node(config, [Peer(member) for member in PEERS])
++    else:
++        node = aio.restart_node(config)
+ ...
+-                with suppress(ProposalDroppedError):
+-                    node.propose(b"hello from %d" % id)
++                with suppress(TimeoutError):
++                    async with asyncio.timeout(0.1):
++                        await node.propose(b"hello from %d" % id)
+"""
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("uses_aio", [False, True], ids=["RawNode", "aio"])
 def test_durable_loop_keeps_its_entries_when_all_nodes_are_killed(tmp_path, uses_aio):
-    program = code_of(SHORT_LOOPS, "durable.py")
-    if uses_aio:
-        for block in blocks_of("docs/event-loops.md", "diff"):
-            program = patched(program, block.code)
-        assert "RawNode" not in program
+    program = patched(DURABLE.read_text(), WITH_AIO) if uses_aio else DURABLE.read_text()
     for id, port in enumerate(free_ports(3), 1):
         program = program.replace(f':710{id}"', f':{port}"')
 

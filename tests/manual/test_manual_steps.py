@@ -6,7 +6,6 @@ A line `<!-- uses: PAGE TITLE -->` first saves the block of that title from anot
 If PAGE is a Python file, all of it is saved.
 In a `console` block each line after `$ ` is run, and must print the lines below it; `...` stands for any text.
 It must succeed, unless a line `<!-- fails: COMMAND -->` above the block names it.
-The ports in `PORTS` are replaced by free ones.
 """
 
 import os
@@ -18,20 +17,9 @@ from pathlib import Path
 import pytest
 from code_blocks import blocks_in, code_of, patched
 
-from pyraft.processes import free_ports
-
 DOCS = Path(__file__).parents[2] / "docs"
 MARK = "<!-- tested by: test_manual_steps.py -->"
 PAGES = [page for page in sorted(DOCS.rglob("*.md")) if MARK in page.read_text()]
-PORTS = {"event-loops": ["7201", "7202", "7203", "8201", "8202"]}
-
-
-def with_free_ports(page):
-    text = page.read_text()
-    if shown := PORTS.get(page.stem):
-        free = dict(zip(shown, free_ports(len(shown)), strict=True))
-        text = re.sub("|".join(shown), lambda match: str(free[match[0]]), text)
-    return text
 
 
 def is_as_shown(output, expected):
@@ -58,7 +46,7 @@ def check_command(command, expected, directory, must_fail=False):
 @pytest.mark.long
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
 def test_each_console_command_in_the_manual_prints_its_documented_output(page, tmp_path):
-    text = with_free_ports(page)
+    text = page.read_text()
     for other_page, title in re.findall(r"^<!-- uses: (\S+) (\S+) -->$", text, flags=re.MULTILINE):
         source = DOCS / other_page
         (tmp_path / title).write_text(source.read_text() if source.suffix == ".py" else code_of(source, title))

@@ -1,19 +1,18 @@
-"""`Outcomes` of docs/reference/core.md, as it is printed."""
+"""`Outcomes` of examples/outcomes.py."""
 
 import pytest
-from code_blocks import code_of
 
+from examples.outcomes import Outcomes
 from pyraft import Config, Duties, MemoryStorage, Peer, RawNode, ReadyLoop
 
 
 class Member(Duties):
     def __init__(self, id, loop, members):
-        exec(code_of("docs/reference/core.md", "outcomes.py"), names := {})
         log = MemoryStorage()
         self.node = RawNode(Config(id=id, storage=log, disable_proposal_forwarding=True))
         self.node.bootstrap([Peer(1), Peer(2), Peer(3)])
         self.members, self.is_deaf, self.is_mute, self.state = members, False, False, []
-        self.outcomes, self.driven = names["Outcomes"](self.node), loop.add(self.node, log, self)
+        self.outcomes, self.driven = Outcomes(self.node), loop.add(self.node, log, self)
 
     def channel(self, to):
         other = self.members[to]

@@ -133,7 +133,7 @@ def test_mypyc_error_falls_back_to_pure_python_unless_pyraft_compile_is_1(tmp_pa
 
 def test_install_smoke_script_passes_in_the_development_environment(tmp_path):
     command = [sys.executable, ROOT / "tests/project/three_uses.py", ROOT / "tests/traces"]
-    loop = code_of("docs/short-loops.md", "loop.py")
+    loop = code_of("docs/own-loop.md", "loop.py")
     done = subprocess.run(command, input=loop, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
     assert done.stdout.endswith("kept the value\n")

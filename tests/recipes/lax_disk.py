@@ -76,7 +76,7 @@ class Log:
         return self.memory.initial_state()[0]
 
     def open(self):
-        """reference/core.md, "Restart"."""
+        """own-io.md, "Write your own storage"."""
         self.disk.sync()
         self.memory = MemoryStorage()
         self.memory.apply_snapshot(self.disk.snapshot)

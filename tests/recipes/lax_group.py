@@ -128,7 +128,7 @@ class Group:
         return ConfChangeV2(changes, context=b"unwanted" if self.happens(0.15) else APPROVED)
 
     def stop_if_removed(self, member):
-        """membership.md, "Remove a member": stop it as soon as the remaining voters have applied its removal."""
+        """ready.md, "Remove a member": stop it as soon as the remaining voters have applied its removal."""
         synced = member.log.disk.hard_state.commit if self.is_async else member.applied
         self.settled[member.id] = max(self.settled[member.id], min(member.applied, synced))
         if not self.happens(0.1):

@@ -65,22 +65,22 @@ class Member:
 
     @property
     def data(self):
-        """snapshots.md, "Send a snapshot to a follower": write and sync a file, and return its name."""
+        """reference/core.md, "Large snapshots": write and sync a file, and return its name."""
         self.log.disk.files[name := b"%d" % self.applied] = self.states[-1].digest
         return name
 
     def supply_snapshot(self, disk, index):
-        """membership.md, "Add a member"."""
+        """ready.md, "Recover from a lost disk"."""
         disk.snapshot = Snapshot(b"%d" % index, SnapshotMetadata(ConfState(FOUNDERS), index, term=0))
         disk.hard_state, disk.files[disk.snapshot.data] = HardState(0, 0, index), 0
 
     def start(self):
-        """storage.md, "Restart a node"."""
+        """ready.md, "Restart a node"."""
         self.log.open()
         stored = self.random.choice([self.states[-1], self.random.choice(self.states)])
         self.states = [stored if self.group.has_databases else EMPTY]
         config = partial(Config, election_tick=5, random=self.random, logger=NullLogger(), **self.group.options)
-        restart = printed("docs/storage.md", "restart.py", "restart", RawNode=RawNode, Config=config)
+        restart = printed("docs/ready.md", "restart.py", "restart", RawNode=RawNode, Config=config)
         self.node = restart(self.id, self.log.memory, self)
         if self.id in FOUNDERS and self.supplied_index is None and self.log.last_index() == 0:
             self.node.bootstrap([Peer(id, APPROVED) for id in FOUNDERS])
@@ -112,7 +112,7 @@ class Member:
                 self.snapshot_and_compact()
 
     def may_send_appends_early(self, ready):
-        """ready.md, "Send a leader's appends early"."""
+        """reference/core.md, "Send a leader's appends early"."""
         old = self.log.hard_state
         new = ready.hard_state or old
         if (new.term, new.vote) != (old.term, old.vote) or ready.snapshot is not None:
@@ -160,7 +160,7 @@ class Member:
     # -- the steps
 
     def persist(self, readys):
-        """storage.md, rules 1 and 2."""
+        """own-io.md, rules 1 and 2 for a storage."""
         for ready in readys:
             self.log.save(ready)
         yield
@@ -169,7 +169,7 @@ class Member:
             self.delete_files()
 
     def send(self, messages):
-        """snapshots.md, "Make a snapshot for a new member"."""
+        """ready.md, "Snapshots"."""
         for m in messages:
             if m.type is MessageType.MsgSnap and m.to not in ids_of(m.snapshot.metadata.conf_state):
                 self.is_snapshot_wanted = True
@@ -209,7 +209,7 @@ class Member:
         disk.files = {name: data for name, data in disk.files.items() if int(name) >= oldest}
 
     def oldest_needed_file(self):
-        """snapshots.md, "Send a snapshot to a follower": a newer snapshot is synced, and the state has reached it."""
+        """reference/core.md, "Large snapshots": a newer snapshot is synced, and the state has reached it."""
         synced = self.log.disk.snapshot.metadata.index
         return synced if self.applied >= synced else 0
 
@@ -220,12 +220,12 @@ class Member:
         return uncovered > (0 if self.is_snapshot_wanted else self.group.snapshot_every)
 
     def snapshot_and_compact(self):
-        """snapshots.md, "Make a snapshot and compact the log"."""
-        function = printed("docs/snapshots.md", "compact.py", "snapshot_and_compact", sync=self.log.sync)
+        """ready.md, "Snapshots"."""
+        function = printed("docs/ready.md", "compact.py", "snapshot_and_compact", sync=self.log.sync)
         function(self.node, self.log, self.data, spare=self.random.randrange(3))
 
     def snapshot_thread(self):
-        """reference/core.md, "Compact the log": the snapshot is in memory at once, and on the disk at any time."""
+        """`DrivenNode.make_snapshot`: the snapshot is in memory at once, and on the disk at any time."""
         while True:
             yield
             if not self.is_snapshot_due():
@@ -246,11 +246,11 @@ class Member:
                 self.log.compact(snapshot.metadata.index)
 
     def wait_until_storable(self, snapshot):
-        """storage.md, rule 7."""
+        """own-io.md, rule 7 for a storage."""
         while self.log.hard_state.commit < snapshot.metadata.index:
             yield
         self.log.sync()
 
     def is_newest(self, snapshot):
-        """storage.md, rule 7."""
+        """own-io.md, rule 7 for a storage."""
         return self.log.snapshot() is snapshot

@@ -1,15 +1,16 @@
-"""`Clocked` of docs/reference/core.md, as it is printed, and without each of the leader's rules in docs/reads.md."""
+"""`Clocked` of examples/lease_clock.py, as it is, and without each of the leader's rules for leases."""
 
 from contextlib import suppress
+from inspect import getsource
 from random import Random
 
 import pytest
-from code_blocks import code_of
 
+from examples import lease_clock
 from pyraft import Config, Duties, MemoryStorage, Peer, RawNode, ReadDroppedError, ReadOnlyOption, ReadyLoop
 from raftpb import ConfChange, ConfChangeType
 
-CODE = code_of("docs/reference/core.md", "lease_clock.py")
+CODE = getsource(lease_clock)
 INTERVAL = 10
 
 

@@ -6,9 +6,9 @@ from random import Random
 
 import pytest
 import virtual_time
-from code_blocks import code_of
 from raw_group import Group, Member
 
+from examples import etcd_port
 from pyraft import (
     NO_LIMIT,
     Config,
@@ -129,7 +129,7 @@ def test_retry_counts_once_on_a_restored_member_only_if_the_snapshot_has_the_req
 
 @pytest.mark.parametrize(("id", "voters"), [(b"request", (1, 2, 3, 4)), (b"", (1, 2, 3))])
 def test_duplicate_of_a_forwarded_membership_change_undoes_a_later_one_unless_it_has_an_id(id, voters):
-    """transport.md, rule 6."""
+    """own-io.md, rule 6 for a transport."""
     group = DrivenGroup()
     group.members[2].node.propose_conf_change(ConfChange(ConfChangeType.ConfChangeAddLearnerNode, 4, context=id))
     group.loop.run()
@@ -147,7 +147,7 @@ def test_duplicate_of_a_forwarded_membership_change_undoes_a_later_one_unless_it
 
 @pytest.mark.parametrize("waits_for_the_end", [True, False])
 def test_removed_voters_may_stop_only_after_the_joint_configuration(waits_for_the_end):
-    """membership.md, "Remove a member". Nodes 2 and 3 miss a few messages during the change."""
+    """ready.md, "Remove a member". Nodes 2 and 3 miss a few messages during the change."""
     group = Group()
     for id in (4, 5):
         group[id] = Member(id)
@@ -169,7 +169,7 @@ def test_removed_voters_may_stop_only_after_the_joint_configuration(waits_for_th
 
 @pytest.mark.parametrize(("peers", "state"), [((), [b"old"]), ((4,), [b"4"])])
 def test_replacement_gets_the_data_only_without_bootstrap(peers, state):
-    """membership.md, "Recover from a lost disk"."""
+    """ready.md, "Recover from a lost disk"."""
     group = Group()
     group.write(b"old")
     del group[3]
@@ -184,7 +184,7 @@ def test_replacement_gets_the_data_only_without_bootstrap(peers, state):
 
 @pytest.mark.parametrize("applies_all", [True, False])
 def test_rebuilt_cluster_has_the_last_write_only_if_the_survivor_applies_its_whole_log(applies_all):
-    """membership.md, "Recover from a lost disk". Nodes 1 and 3 are lost just after the leader's answer."""
+    """ready.md, "Recover from a lost disk". Nodes 1 and 3 are lost just after the leader's answer."""
     group = Group()
     group[1].node.propose(b"acknowledged")
     while not group[1].state:
@@ -224,7 +224,7 @@ def test_member_that_returns_under_its_id_keeps_a_write_only_with_all_that_it_ha
 
 @pytest.mark.parametrize(("keeps_counting", "value"), [(True, b"newer"), (False, b"late")])
 def test_late_write_is_refused_only_if_versions_outlast_a_deletion(keeps_counting, value):
-    """transport.md, "Guard against late writes". A write is a version and a value, which is empty for a deletion."""
+    """ready.md, on late writes. A write is a version and a value, which is empty for a deletion."""
     group = Group()
 
     def stored():
@@ -248,7 +248,7 @@ def test_late_write_is_refused_only_if_versions_outlast_a_deletion(keeps_countin
 
 @pytest.mark.parametrize("index", [1, 0])
 def test_later_member_waits_for_a_snapshot_even_if_the_first_one_has_index_0(index):
-    """differences.md, "Other differences in Node", and membership.md, "Add a member"."""
+    """differences.md, "Port a program that uses Node"."""
     group = Group()
     group.in_flight = []
     for id in (1, 2, 3):
@@ -337,23 +337,27 @@ def test_recorded_readies_repeat_a_write_if_their_messages_reach_the_peers(reach
 
 
 async def started_port():
-    """Return the names in etcd_port.py, and a server of that program that has applied one command."""
-    exec(code_of("docs/differences.md", "etcd_port.py"), port := {"__name__": "etcd_port"})
+    """Return a server of etcd_port.py that has applied one command."""
     log = MemoryStorage()
-    server = port["Server"](aio.start_node(Config(id=1, storage=log), [Peer(1)]), log)
-    await port["propose"](server, b"x = 1")
-    assert await port["read"](server) == [b"x = 1"]
-    return port, server
+    server = etcd_port.Server(aio.start_node(Config(id=1, storage=log), [Peer(1)]), log)
+    await etcd_port.propose(server, b"x = 1")
+    assert await etcd_port.read(server) == [b"x = 1"]
+    return server
+
+
+def test_etcd_port_reads_its_writes_before_and_after_a_restart(capsys):
+    virtual_time.run(etcd_port.main())
+    assert capsys.readouterr().out == "first run: [b'x = 1']\nafter the restart: [b'x = 1', b'x = 2']\n"
 
 
 def test_etcd_port_keeps_its_state_when_it_restarts_after_a_snapshot():
     async def scenario():
-        port, server = await started_port()
+        server = await started_port()
         log = server.storage
         log.create_snapshot(*server.node.node.applied_state(), b"\n".join(server.state))
         await server.stop()
-        server = port["Server"](aio.restart_node(Config(id=1, storage=log)), log)
-        state = await port["read"](server)
+        server = etcd_port.Server(aio.restart_node(Config(id=1, storage=log)), log)
+        state = await etcd_port.read(server)
         await server.stop()
         return state
 
@@ -365,12 +369,12 @@ def test_etcd_port_takes_no_proposal_after_a_failed_write():
         raise OSError("the disk is full")
 
     async def scenario():
-        port, server = await started_port()
+        server = await started_port()
         server.persist = fail
-        await port["propose"](server, b"x = 2")
+        await etcd_port.propose(server, b"x = 2")
         await asyncio.sleep(1)
         with pytest.raises(aio.NodeStoppedError):
-            await port["propose"](server, b"x = 3")
+            await etcd_port.propose(server, b"x = 3")
         with pytest.raises(OSError, match="the disk is full"):
             await server.stop()
 

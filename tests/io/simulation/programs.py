@@ -27,7 +27,7 @@ from .state import State
 
 
 class Durable(Plain):
-    """The same loop with a durable state machine, which restarts as docs/storage.md says."""
+    """The same loop with a durable state machine, which restarts as docs/ready.md says."""
 
     def _recover(self) -> Config:
         self._reach(*self._disk.load_state())
@@ -77,7 +77,7 @@ class Aio(Plain):
 
 
 class Driven(Plain, Duties):
-    """A ReadyLoop, as docs/ready.md and docs/transport.md describe it. Its LogWrites are saved later, in order."""
+    """A ReadyLoop, as docs/ready.md describes it. Its LogWrites are saved later, in order."""
 
     def _config(self, **more: Any) -> Config:
         return super()._config(async_storage_writes=self._options.async_writes)

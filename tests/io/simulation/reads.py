@@ -1,4 +1,4 @@
-"""Reads: the linearizable reads of one process, served as docs/reads.md says."""
+"""Reads: the linearizable reads of one process, served as docs/ready.md says."""
 
 from __future__ import annotations
 
