@@ -5,6 +5,7 @@ from __future__ import annotations
 from urllib.parse import urlsplit
 
 from pyraft.net import open_ports
+from pyraft.net.resolver import join_address as join_address
 from pyraft.user_input import quoted, typed_text
 
 
@@ -22,11 +23,6 @@ def split(address: str) -> tuple[str, str, int]:
     except ValueError:
         pass
     raise ValueError(f"expected the address of an admin port, HOST:PORT, got {quoted(text)}")
-
-
-def join_address(host: str, port: int) -> str:
-    """Return `host:port`."""
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def is_loopback(host: str) -> bool:

@@ -96,6 +96,11 @@ def is_name(address: str) -> bool:
     return False
 
 
+def join_address(host: object, port: int) -> str:
+    """Return `host:port`, with brackets around an IPv6 address."""
+    return f"[{host}]:{port}" if ":" in str(host) else f"{host}:{port}"
+
+
 def split_address(listen: str) -> tuple[str, int]:
     """Split `host:port` into host and port. Raises ValueError if it is malformed."""
     check_type("an address", listen, str, "text of the form host:port")

@@ -13,7 +13,7 @@ from pyraft.net.limits import Limits
 from pyraft.net.open_ports import is_loopback
 from pyraft.net.problems import describe, report_crash
 from pyraft.net.quiet_log import QuietLog
-from pyraft.net.resolver import Resolver, Target, listening_target, split_address
+from pyraft.net.resolver import Resolver, Target, join_address, listening_target, split_address
 from pyraft.net.streams import ProtocolFactory, StreamServer
 from pyraft.net.tls import TlsFiles, explain
 from pyraft.user_input import escaped_logger
@@ -110,7 +110,7 @@ class TcpStreams:
         host, port = split_address(address)
         family, place = await listening_target(host, port)
         if self._check_address is not None:
-            self._check_address(f"{place[0]}:{port}" if family == socket.AF_INET else f"[{place[0]}]:{port}")
+            self._check_address(join_address(place[0], port))
         try:
             server = TcpServer(
                 family,
@@ -124,7 +124,7 @@ class TcpStreams:
             )
         except OSError as error:
             raise OSError(error.errno, f"cannot listen at {address}: {error.strerror}") from error
-        server.address = f"{f'[{host}]' if ':' in host else host}:{server.place[1]}"
+        server.address = join_address(host, server.place[1])
         bound = f"{server.place[0]}:{server.place[1]}"
         if is_loopback(bound) and not is_loopback(server.address):  # Debian maps the hostname to 127.0.1.1
             self._log.warn(
@@ -181,8 +181,7 @@ class TcpServer:
             listening.close()
             raise
         self.place: tuple[str, int] = listening.getsockname()[:2]
-        host, port = self.place
-        self.address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+        self.address = join_address(*self.place)
         self._socket: socket.socket | None = listening
         self._protocol_factory = protocol_factory
         self._context = context

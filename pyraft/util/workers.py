@@ -85,16 +85,9 @@ class Workers:
         if not job.cancelled():
             job.exception()  # mark the exception as retrieved; its waiter may have been cancelled
 
-    async def open(
-        self, work: Callable[[], C], ended: Callable[[], None] = lambda: None, *, is_long: bool = False
-    ) -> C:
-        """Like `run`, for a result that must be closed; it is closed here if the caller is cancelled.
-
-        `ended` is called on the event loop when the thread finishes, even if the caller was cancelled.
-        """
-        opening = asyncio.ensure_future(self.run(work, is_long=is_long))
-        opening.add_done_callback(lambda _: ended())
-        return await or_close(opening)
+    async def open(self, work: Callable[[], C]) -> C:
+        """Like `run`, for a result that must be closed; it is closed here if the caller is cancelled."""
+        return await or_close(asyncio.ensure_future(self.run(work)))
 
     def close(self) -> None:
         """Refuse new work and cancel queued work. Running jobs continue."""

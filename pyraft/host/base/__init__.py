@@ -1,1 +1,1 @@
-"""Utilities shared by all layers of the host: threads, scheduling, lifecycles, announcements, requests and sessions."""
+"""Utilities shared by all layers of the host: scheduling, lifecycles, announcements, requests and sessions."""
