@@ -96,7 +96,9 @@ def play_with_gaps(runs, gaps):
         return main(["sim-host", "--seed", "0", "--runs", str(runs)])
 
 
-@pytest.mark.parametrize(("runs", "gaps", "code"), [(299, 50, 0), (300, 3, 0), (300, 4, 1), (500, 5, 0), (500, 6, 1)])
+@pytest.mark.parametrize(
+    ("runs", "gaps", "code"), [(10, 3, 0), (10, 4, 1), (300, 3, 0), (300, 4, 1), (500, 5, 0), (500, 6, 1)]
+)
 def test_sim_host_counts_the_seeds_without_a_verdict_and_fails_if_they_are_too_many(runs, gaps, code, capsys):
     assert play_with_gaps(runs, gaps) == code
     said = capsys.readouterr().out

@@ -8,7 +8,6 @@ from itertools import count, islice
 from types import SimpleNamespace
 
 import pytest
-import test_failure_invariants
 import virtual_time
 
 from pyraft.blocks import History, Keyspace, Leases, now
@@ -26,6 +25,7 @@ from pyraft.service.store.state import PartsState
 from pyraft.service.store.watch_feeds import Feeds
 from pyraft.service.tables import contention
 from pyraft.service.tables.attempt import Attempt, HotName
+from tests.simulators.service import test_failure_invariants
 from tests.simulators.service.invariants import LAWS, Checker
 from tests.simulators.service.run import PartsRun, simulate, simulate_parts, simulate_reports, simulate_rivals
 
