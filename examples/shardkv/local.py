@@ -13,7 +13,7 @@ from typing import Final
 
 from pyraft.command import command_line, shell_lines, what_is_missing
 from pyraft.host import new_event_loop
-from pyraft.processes import check_one_cluster, is_port_free
+from pyraft.processes import check_one_cluster, exiting_by_exception, is_port_free
 from pyraft.user_input import argument, printable, typed_path
 
 from . import settings
@@ -24,6 +24,7 @@ MAX_HOSTS: Final = 9
 _PAGE_PORT: Final = 8300
 
 
+@exiting_by_exception()
 def main(arguments: list[str]) -> int:
     """Run a cluster until a signal arrives or all nodes have exited; return the exit status."""
     parser = ArgumentParser(prog="shardkv local", description=__doc__)

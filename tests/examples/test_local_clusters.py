@@ -1,12 +1,22 @@
-"""The `local` command of raftexample and shardkv refuses to bootstrap a second cluster or use another's ports."""
+"""The `local` command of raftexample and shardkv refuses to bootstrap a second cluster or use another's ports.
 
+No command that starts nodes leaves them behind.
+"""
+
+import signal
 import socket
+import subprocess
+import sys
+from contextlib import suppress
 
+import psutil
 import pytest
+from code_blocks import ROOT
+from waiting import blocking_until
 
 from examples.raftexample.local import main as raftexample
 from examples.shardkv.local import main as shardkv
-from pyraft.processes import check_one_cluster
+from pyraft.processes import check_one_cluster, free_ports
 
 
 def give_data(directory, count):
@@ -48,3 +58,41 @@ def test_shardkv_does_not_start_on_the_ports_of_another_cluster(tmp_path, capsys
     with socket.create_server(("127.0.0.1", 0)) as other, pytest.raises(SystemExit, match="1"):
         shardkv(["--hosts", "1", "--port", str(other.getsockname()[1]), "--data-dir", str(tmp_path)])
     assert "another --port" in capsys.readouterr().err
+
+
+def has_ended(process):
+    with suppress(psutil.NoSuchProcess):
+        return process.status() == psutil.STATUS_ZOMBIE
+    return True
+
+
+@pytest.mark.long
+@pytest.mark.posix
+@pytest.mark.parametrize(
+    ("words", "name"),
+    [
+        ("raftexample local -n 1 --data-dir {data} --port {port} --peer-port {peer}", "SIGHUP"),
+        ("raftexample chaos --nodes 1 --faults kill --directory {data}", "SIGHUP"),
+        ("shardkv local --hosts 1 --http 0 --data-dir {data} --port {port} --peer-port {peer}", "SIGHUP"),
+        ("shardkv load --hosts 1 --seconds 600 --data-dir {data} --port {port} --peer-port {peer}", "SIGTERM"),
+    ],
+)
+def test_command_stops_its_nodes_at_a_signal(tmp_path, words, name):
+    port, peer = free_ports(2)
+    program, *arguments = (word.format(data=tmp_path, port=port, peer=peer) for word in words.split())
+    number, nodes = getattr(signal, name), []
+    with subprocess.Popen(
+        [sys.executable, "-m", f"examples.{program}", *arguments],
+        cwd=ROOT,
+        preexec_fn=lambda: signal.signal(number, signal.SIG_DFL),  # noqa: PLW1509  # The tests may run under nohup.
+    ) as command:
+        try:
+            blocking_until(lambda: any(tmp_path.rglob("raft.kind")), seconds=120)
+            nodes = blocking_until(lambda: psutil.Process(command.pid).children(recursive=True))
+            command.send_signal(number)
+            assert command.wait(120) > 0
+            blocking_until(lambda: all(map(has_ended, nodes)))
+        finally:
+            for process in (command, *nodes):
+                with suppress(psutil.NoSuchProcess):
+                    process.kill()
