@@ -7,7 +7,8 @@
                moves/     carries out the moves; it stores no state
 
 Read the modules in this order: `slots`, `meta` (the map), `shard` (the pairs), `moves`. `meta` and `shard` are state
-machines: they depend only on the log of their group, and use no clock and no network.
+machines: they depend only on the log of their group, and use no clock and no network. `agent` runs on every node,
+and opens and deletes its replicas. `chaos`, `fill` and `load` test and measure real processes.
 
 Source: the protocol is that of eraft's online migration. Its safety rests on the order of entries in the receiving
 group's log.

@@ -3,6 +3,9 @@
 Each initial member computes the same map from the file and the member list, and writes a snapshot of the meta group and
 of each of its shard groups. In that map no slot is moving and no members are changing. When the node starts, it builds
 its states, of any kind, from the snapshots.
+
+All initial members form the meta group. A shard group keeps its number and, if there are enough nodes, its size. A
+member stays if the new store has its id, and the other places go to the nodes with the fewest groups.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The backup in examples/shardkv/manual.md: on nodes in virtual time, and with its commands on real processes."""
+"""The backup in examples/shardkv/README.md: on nodes in virtual time, and with its commands on real processes."""
 
 import asyncio
 import os
@@ -146,7 +146,7 @@ async def type_in(words):
 @pytest.mark.long
 @pytest.mark.extended
 def test_backup_under_load_while_a_group_joins_restores_all_earlier_writes(tmp_path):
-    backup, verify, restore_line = commands("examples/shardkv/manual.md", "Back up and verify", "Restore node 1")
+    backup, verify, restore_line = commands("examples/shardkv/README.md", "Back up and verify", "Restore node 1")
     # Set SHARDKV_TEST_STATE=rocksdb to run the nodes with another state backend than SQLite.
     file, options = tmp_path / "store.backup", ["--state", os.environ.get("SHARDKV_TEST_STATE", "sqlite")]
     port = free_ports(12)[0]

@@ -1,4 +1,4 @@
-"""The check before a stop in examples/shardkv/manual.md, on nodes in virtual time."""
+"""The check before a stop in examples/shardkv/README.md, on nodes in virtual time."""
 
 import asyncio
 

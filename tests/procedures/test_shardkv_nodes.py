@@ -91,7 +91,7 @@ async def add(routes):
 def test_manuals_commands_create_the_first_group_on_the_servers_in_the_environment(tmp_path):
     port = free_ports(6)[0]
     nodes = Processes(tmp_path, 3, port, port + 3)
-    typed = code_of("examples/shardkv/manual.md", "Create the first group")
+    typed = code_of("examples/shardkv/README.md", "Create the first group")
     script = f"""
         shardkv() {{ {shlex.quote(sys.executable)} -m examples.shardkv "$@"; }}
         {typed.replace("a:8301,b:8301,c:8301", ",".join(nodes.servers.values()))}
@@ -106,7 +106,7 @@ def test_manuals_commands_create_the_first_group_on_the_servers_in_the_environme
 
 @pytest.mark.long
 def test_store_keeps_its_data_and_clients_when_all_initial_nodes_are_replaced(tmp_path):
-    (replace,) = commands("examples/shardkv/manual.md", "Replace node 1")
+    (replace,) = commands("examples/shardkv/README.md", "Replace node 1")
 
     async def scenario(cluster):
         cluster.kinds[5] = OTHER
