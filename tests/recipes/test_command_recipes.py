@@ -4,10 +4,13 @@ A test takes the printed code where there is some. Where the advice is prose, a 
 """
 
 from contextlib import nullcontext
+from datetime import date
+from decimal import Decimal
 from enum import Enum
+from typing import Annotated, Any, Literal
 
 import pytest
-from msgspec import defstruct
+from msgspec import Meta, defstruct
 from printed_code import shop
 from record_kinds import array_like, by_name, named_tuple
 from service_steps import deploy, only_node
@@ -138,19 +141,42 @@ def numbers(kind):
 
 
 @pytest.mark.parametrize("has_snapshot", [False, True], ids=["from the log", "from a snapshot"])
-@pytest.mark.parametrize(("kind", "number"), [(int, 2**60 + 1), (float, 2**60)])
-def test_restart_silently_converts_a_value_that_fits_the_new_type_of_its_field(kind, number, has_snapshot):
-    old, new = numbers(int), numbers(kind)
+@pytest.mark.parametrize(
+    ("before", "after", "value", "converts"),
+    [
+        (int, float, 2**60 + 1, True),
+        (float, Decimal, 0.1, True),
+        (float, float | int, 1.0, True),
+        (Decimal, str, Decimal("2.5"), True),
+        (str, date, "2020-01-01", True),
+        (int, Enum("Size", "small large"), 2, True),
+        (dict[str, list[int]], dict[str, list[float]], {"a": [1]}, True),
+        (defstruct("Box", [("width", int)]), defstruct("Box", [("width", float)]), {"width": 1}, True),
+        (int, int | None, 1, False),
+        (int, int | float, 1, False),
+        (int, Any, 1, False),
+        (float, float | Literal["none"], 1.5, False),
+        (Literal["a"], str, "a", False),
+        (list[int], Annotated[list[int | str], Meta(max_length=9)], [1], False),
+    ],
+)
+def test_restart_is_refused_only_if_a_new_type_would_convert_values(before, after, value, converts, has_snapshot):
+    old, new = numbers(before), numbers(after)
 
     async def main():
-        node = await only_node(old)
-        await node.call(old.add, 2**60 + 1)
+        nodes = await start_cluster(Service(old), size=1, replay=False)
+        node = nodes[1]
+        await node.call(old.add, value)
+        stored = await node.call(old.last)
         if has_snapshot:
             await node.run(node.node.group.snapshot())
-        await node.restart(Service(new))
-        return await node.call(new.last)
+        if converts:
+            with pytest.raises(NewerVersionError, match="differs in the type of"):
+                await nodes.deploy(Service(new), kill=True)
+        await node.restart(Service(old if converts else new))
+        assert repr(await node.call((old if converts else new).last)) == repr(stored)
 
-    assert run(main()) == number
+    run(main())
 
 
 def sizes(names):

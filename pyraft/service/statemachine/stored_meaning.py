@@ -1,26 +1,71 @@
-"""Describes what stored bytes leave to the classes that load them, so that other classes cannot misread a snapshot."""
+"""Describes what stored bytes leave to the classes that load them, so that other classes cannot misread them."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from typing import Any, get_type_hints
+from typing import Any, Final, get_type_hints
 
 import msgspec
 from msgspec import inspect as info
 from msgspec.msgpack import decode, encode
 
+from pyraft.service.encoding.argument_types import choices_of, elements_of
 from pyraft.service.encoding.dropped_fields import default_mark, stored_names
 from pyraft.service.encoding.value_types import NOT_ENCODED, default_of, records_in, types_in
 from pyraft.service.statemachine.code import Parts, short_hash
 
+_READERS: Final[dict[type, list[str]]] = {
+    int: ["Int", "Literal", "Any", "Enum", "Float", "Decimal"],
+    float: ["Float", "Any", "Decimal"],
+    str: ["Str", "Literal", "Any", "Enum", "Decimal", "UUID", "Date", "DateTime", "Time", "TimeDelta"],
+}
+"""The types that can read each kind of stored value, in a union's order of preference. The rest read only their own."""
+
 
 def meaning_of(state: type) -> Parts:
-    """Return a hash for each value of an enum, each field that is stored by position, and each omitted default."""
+    """Return a hash for each value of an enum, each field that is stored by position, and each omitted default.
+
+    The result also has the `conversions_of` the state.
+    """
+    return _hashed(pair for kind in types_in(state) for pair in _meanings(kind)) | conversions_of(state, "self")
+
+
+def conversions_of(annotation: Any, name: str) -> Parts:
+    """Return a hash of the type as which each place within `annotation` reads a stored `int`, `float` and `str`.
+
+    A place has no hash for a value that it refuses. So a wider type differs only if it converts what the other reads.
+    """
+    kinds = types_in(annotation)
+    places = [(name, kinds[0])]
+    for kind in kinds:
+        cls = getattr(kind, "cls", None)
+        owner = name if cls is annotation else getattr(getattr(cls, "__origin__", cls), "__name__", "")
+        places += [(f"{owner}.{field.name}", field.type) for field in getattr(kind, "fields", ())]
+    return _hashed(pair for place, kind in places for pair in _conversions(place, kind))
+
+
+def _conversions(place: str, kind: info.Type) -> Iterator[tuple[str, object]]:
+    choices = choices_of(kind)
+    for stored, readers in _READERS.items():
+        names = {type(one).__name__.removesuffix("Type") for one in choices if _may_hold(one, stored)}
+        if reader := next((one for one in readers if one in names), None):
+            is_unchanged = reader in (readers[0], "Literal", "Any")
+            yield f"the type of {place} for a stored {stored.__name__}", "" if is_unchanged else reader
+    for step, inner in (pair for one in choices for pair in elements_of(one)):
+        yield from _conversions(place + step, inner)
+
+
+def _may_hold(kind: info.Type, stored: type) -> bool:
+    if isinstance(kind, info.EnumType):
+        return any(type(one.value) is stored for one in kind.cls)
+    return not isinstance(kind, info.LiteralType) or stored in map(type, kind.values)
+
+
+def _hashed(meanings: Iterable[tuple[str, object]]) -> Parts:
     found: dict[str, set[bytes]] = {}
-    for kind in types_in(state):
-        for name, meaning in _meanings(kind):
-            found.setdefault(name, set()).add(encode(meaning))
+    for name, meaning in meanings:
+        found.setdefault(name, set()).add(encode(meaning))
     return {name: short_hash(encode(sorted(found[name]))) for name in sorted(found)}
 
 

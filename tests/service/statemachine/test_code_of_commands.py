@@ -368,4 +368,4 @@ def test_hashes_are_a_stored_format_and_equal_on_every_python(load):
         "        match order:\n            case Order(item=name) if any(one for one in name): "
         "return (lambda x: x)(dt.UTC)"
     )
-    assert Service(load(edited(PROGRAM, [BODY + statement])).Shop).code_id == "9b3d0595f512fd38"
+    assert Service(load(edited(PROGRAM, [BODY + statement])).Shop).code_id == "f8625332eebd4ce3"

@@ -91,10 +91,6 @@ HARMLESS = {
     "another digest": ["<" + DIGEST, "json.encode(self) => json.encode(self.orders)"],
     "a first capture": [CAPTURE],
     "a second format to load": ["<" + CAPTURE, "json.decode(data, => json.decode(data.removeprefix(b'2'),"],
-    "an int that becomes a float": [
-        "tax: int => tax: float",
-        "Payment(Struct): cents: int => Payment(Struct): cents: float",
-    ],
     "a new enum value": ["LARGE = auto() => LARGE = auto(); HUGE = auto()"],
     "a new member of a union": ["wish: Wish | None => wish: Wish | str | None"],
     "a new field of an argument": ['"EUR" => "EUR"; gift: bool = False'],
@@ -113,6 +109,10 @@ FOR_ALL_MEMBERS = {
 """Their command is refused until all members have them."""
 
 SAME_EFFECT = {
+    "an int that becomes a float": [
+        "tax: int => tax: float",
+        "Payment(Struct): cents: int => Payment(Struct): cents: float",
+    ],
     "a refactoring": ["self.tax += tax_of(order.cents) => self.tax = self.tax + order.cents * PERCENT // 100"],
     "a command that changes behind a flag": [
         FIELD + "is_free: bool = False",
