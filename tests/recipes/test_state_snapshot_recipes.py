@@ -4,6 +4,7 @@ A test takes the printed code where there is some. Where the advice is prose, a 
 """
 
 import asyncio
+import pickle
 from contextlib import nullcontext
 from dataclasses import dataclass, field
 from decimal import Decimal
@@ -139,7 +140,84 @@ def test_decimal_that_the_capture_turns_into_a_string_survives_only_if_the_diges
     assert result_after_restart(Till, Till.open, Till.double) == doubled
 
 
+@pytest.mark.parametrize("keeps_sharing", [True, False], ids=["pickled", "encoded"])
+def test_own_capture_is_refused_if_it_splits_an_object_that_is_stored_twice(keeps_sharing):
+    class Carts(State):
+        carts: dict[str, list[int]] = {}  # noqa: RUF012
+
+        @command
+        def share(self) -> None:
+            self.carts["ann"] = self.carts["bob"] = []
+
+        @command
+        def add(self) -> list[int]:
+            self.carts["ann"].append(1)
+            return self.carts["bob"]
+
+        def capture(self):
+            data = (pickle.dumps if keeps_sharing else encode)(self.carts)
+            return lambda: data
+
+        @classmethod
+        def from_snapshot(cls, data):
+            return cls((pickle.loads if keeps_sharing else decode)(data))
+
+    async def main():
+        node = await only_node(Carts)
+        await node.call(Carts.share)
+        with nullcontext() if keeps_sharing else pytest.raises(NotServedError, match="stored in another place too"):
+            await take_snapshot(node)
+        await node.restart()
+        return await node.call(Carts.add)
+
+    assert run(main()) == [1]
+
+
 # -- values
+
+
+@dataclass
+class Bill:
+    cents: int = 0
+
+    @cached_property
+    def tax(self):
+        return self.cents // 10
+
+    @cached_property
+    def total(self):
+        return self.cents + self.tax
+
+
+@pytest.mark.parametrize(("more", "discount", "stale"), [(0, 0, ""), (100, 0, "tax"), (0, 5, "total")])
+def test_snapshot_is_refused_only_if_a_cached_number_would_be_computed_differently(more, discount, stale):
+    class Shop(State, dict=True):
+        bills: list[Bill] = []  # noqa: RUF012
+
+        @cached_property
+        def count(self):
+            return len(self.bills)
+
+        @command
+        def open(self) -> int:
+            self.bills += [Bill(100) for _ in range(600)]
+            self.bills[-1].total -= discount
+            self.bills[-1].cents += more
+            return self.count
+
+        @command
+        def total(self) -> int:
+            return self.bills[-1].total
+
+    async def main():
+        node = await only_node(Shop)
+        await node.call(Shop.open)
+        with pytest.raises(NotServedError, match=f"{stale} is cached") if stale else nullcontext():
+            await take_snapshot(node)
+        await node.restart()
+        return await node.call(Shop.total)
+
+    assert run(main()) == 110 - discount
 
 
 @dataclass
