@@ -139,3 +139,37 @@ def test_fastapi_runs_background_tasks_and_later_requests_whatever_became_of_a_l
             return set(await app.kv.items())
 
     assert asyncio.run(main()) == {"after a lost lock", "in a dependency", "after a dependency"}
+
+
+@pytest.mark.parametrize("is_lost", [True, False])
+@pytest.mark.parametrize("path", ["/plain", "/async"])
+def test_a_lock_in_a_plain_dependency_fences_the_route_and_nothing_after_the_block(caller, path, is_lost):
+    fastapi = pytest.importorskip("fastapi")
+    api = fastapi.FastAPI()
+
+    def locked():
+        with suppress(LockLostError), caller.lock("dependency") as lock:
+            caller.kv.set("held", 1)
+            if is_lost:
+                take_away(caller, lock)
+            yield
+        caller.kv.set("after the block", 1)
+
+    @api.get("/plain", dependencies=[fastapi.Depends(locked)])
+    def write():
+        with suppress(LockLostError):
+            caller.kv.set("route", 1)
+
+    @api.get("/async", dependencies=[fastapi.Depends(locked)])
+    async def write_in_a_thread():
+        await asyncio.to_thread(write)
+
+    async def ignore(*_):
+        pass
+
+    async def main():
+        await api({"type": "http", "method": "GET", "path": path, "query_string": b"", "headers": []}, ignore, ignore)
+        await asyncio.to_thread(caller.kv.set, "after the request", 1)
+
+    asyncio.run(main())
+    assert set(caller.kv.items()) == {"held", "after the block", "after the request", *([] if is_lost else ["route"])}
