@@ -50,7 +50,7 @@ def test_wheel_description_has_the_readme_text_and_no_relative_links(wheel):
         (name,) = (name for name in archive.namelist() if name.endswith("/METADATA"))
         text = archive.read(name).decode()
     assert "Description-Content-Type: text/markdown" in text
-    assert code_of("README.md", "From durable.py") in text
+    assert code_of("README.md", "From durable_node.py") in text
     links = re.findall(r"]\(([^)]*)\)", text)
     assert "https://github.com/etcd-io/raft" in links
     assert [link for link in links if not link.startswith(("https://", "#"))] == []
