@@ -8,7 +8,9 @@ import os
 import signal
 import sys
 from argparse import REMAINDER, ArgumentParser, Namespace
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from subprocess import DEVNULL, PIPE, Popen
 
 from examples.counter.client import RefusedError
 from examples.counter.options import (
@@ -48,8 +50,9 @@ async def run_while_held(lock: Lock, command: list[str]) -> int:
     process = await asyncio.create_subprocess_exec(*command, env=environment, start_new_session=True)
     ended = asyncio.create_task(process.wait())
     try:
-        while lock.is_held and not ended.done() and not signals:
-            await asyncio.wait({ended}, timeout=0.1)
+        with guarded(process.pid):
+            while lock.is_held and not ended.done() and not signals:
+                await asyncio.wait({ended}, timeout=0.1)
     finally:
         with suppress(ProcessLookupError, PermissionError):  # All have ended; macOS raises the latter for zombies.
             if sys.platform == "win32":
@@ -58,6 +61,17 @@ async def run_while_held(lock: Lock, command: list[str]) -> int:
                 os.killpg(process.pid, signal.SIGKILL)
     code = await ended
     return 128 + signals[0] if signals else code
+
+
+@contextmanager
+def guarded(group: int) -> Iterator[None]:
+    """Have a shell kill a process group when its input ends: after this block, or when this process is killed."""
+    if sys.platform == "win32":
+        yield
+    else:
+        command = ["/bin/sh", "-c", f"read line; kill -s KILL -- -{group}"]
+        with Popen(command, stdin=PIPE, stdout=DEVNULL, stderr=DEVNULL, start_new_session=True):
+            yield
 
 
 def note_signals() -> list[int]:
