@@ -5,7 +5,6 @@ from __future__ import annotations
 from urllib.parse import urlsplit
 
 from pyraft.net import open_ports
-from pyraft.net.resolver import join_address as join_address
 from pyraft.user_input import quoted, typed_text
 
 

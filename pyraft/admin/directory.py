@@ -13,8 +13,9 @@ from contextlib import suppress
 from typing import Final
 from weakref import WeakSet
 
-from pyraft.admin.addresses import is_loopback, is_wildcard, join_address, split
+from pyraft.admin.addresses import is_loopback, is_wildcard, split
 from pyraft.host import Group, Host, NotServedError
+from pyraft.net.resolver import join_address
 
 logger = logging.getLogger("pyraft.admin")
 
