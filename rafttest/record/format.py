@@ -180,9 +180,9 @@ class Chain:
 
     def record(self, payload: bytes) -> bytes:
         """Return `payload` framed with its length and checksum."""
-        framed = varint(len(payload)) + payload
-        self._checksum = zlib.crc32(framed, self._checksum)
-        return framed + self._checksum.to_bytes(4, "little")
+        length = varint(len(payload))
+        self._checksum = zlib.crc32(payload, zlib.crc32(length, self._checksum))
+        return b"".join((length, payload, self._checksum.to_bytes(4, "little")))
 
 
 def is_recording(path: Path) -> bool:

@@ -15,7 +15,7 @@ from raftpb.message import Entry, Message
 from rafttest.record.format import Segment, read_segment
 from rafttest.record.output import Form, describe
 from rafttest.record.player import Difference, Input, Player
-from rafttest.view.inspect import state_of
+from rafttest.view.inspect import core_of, state_of
 from rafttest.view.log import SharedLog
 from rafttest.view.timeline import WORLD, Kind, NodeState, Recorder, Section, Timeline
 
@@ -130,13 +130,14 @@ class _RecordingWatcher(Player):
         if id != self.id:
             return None
         try:
-            core = self.node.export_state()
+            core = core_of(self.node)
         except RaftError:
             return None
         tail = core.log.unstable
         seen = (tail.base, self.entries.get(tail.base - 1), tail.entries)
         if seen != self._seen:
-            self._seen, self._log = seen, self._log_below(tail.base).then(tail.base, tail.entries)
+            self._seen = (*seen[:2], tail.entries.copy())
+            self._log = self._log_below(tail.base).then(tail.base, tail.entries)
         return state_of(core, self._log)
 
     def _log_below(self, base: int) -> SharedLog:

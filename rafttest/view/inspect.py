@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pyraft import NO_LIMIT, NodeFailedError, RawNode, Role, Storage
-from pyraft.core.core_state import CoreState
+from pyraft.core.rules.raft import Raft
 from pyraft.core.unstable import Unstable
 from raftpb.message import Entry
 from rafttest.view.log import SharedLog
@@ -23,7 +23,7 @@ class Inspector:
         configuration, used if the core has failed.
         """
         try:
-            core = raw.export_state()
+            core = core_of(raw)
         except NodeFailedError:
             return self.see_disk(id, storage, conf)
         tail = core.log.unstable
@@ -68,7 +68,13 @@ class Inspector:
         return log
 
 
-def state_of(core: CoreState, log: SharedLog, applied: int = 0) -> NodeState:
+def core_of(raw: RawNode) -> Raft:
+    """Return a node's live state, or raise NodeFailedError. `export_state` would copy all its waiting messages."""
+    raw._guard.check()
+    return raw._raft
+
+
+def state_of(core: Raft, log: SharedLog, applied: int = 0) -> NodeState:
     """Build a running node's `NodeState` from its core state and log."""
     return NodeState(
         is_up=True,
@@ -85,11 +91,11 @@ def state_of(core: CoreState, log: SharedLog, applied: int = 0) -> NodeState:
     )
 
 
-def _followers(core: CoreState) -> tuple[Follower, ...]:
+def _followers(core: Raft) -> tuple[Follower, ...]:
     if core.role is not Role.StateLeader:
         return ()
     return tuple(
         Follower(id=one.id, match=one.match, next=one.next, state=str(one.state).removeprefix("State"))
-        for one in core.tracker.progress
+        for one in core.tracker.peers
         if one.id != core.id
     )
