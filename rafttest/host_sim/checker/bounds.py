@@ -33,6 +33,7 @@ def find_excess(group: Group, stored: Storage, snapshots: Sequence[str], used: C
     driver, options = group.driver, group.options
     if driver.requests.is_awaited:
         return f"{len(driver.requests.outbox)} requests and {len(driver.requests.reads)} reads"
+    snapshots = [name for name in snapshots if not name.startswith(("reached-", "failed-"))]  # These are only marks.
     if len(snapshots) > options.keep_snapshots + _SPARE_SNAPSHOTS:
         return f"the snapshots {snapshots}, and keep_snapshots is {options.keep_snapshots}"
     if len(driver.state.clients) > (most := max(one.max_client_sessions for one in used)):
