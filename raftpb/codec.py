@@ -5,8 +5,8 @@ v`, and the bytes equal those that `raft_pb2` would write. A value that cannot b
 bytes raise DecodeError and never another exception. Framing and checksums are left to the transport.
 
 The codec does not use the protobuf library, because every message is both encoded and decoded, so speed matters.
-Compiled, it is five to eighty times as fast as going through `raft_pb2` objects. Interpreted, it is about as fast,
-except that long appends take up to three times as long to decode. Tests compare it with `raft_pb2` in both directions.
+Compiled, it is much faster than going through `raft_pb2` objects. Interpreted, it is about as fast, except that long
+appends take longer to decode. Tests compare it with `raft_pb2` in both directions.
 
 Source: etcd raftpb/raft.proto.
 """

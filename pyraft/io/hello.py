@@ -4,7 +4,7 @@
     REFUSED           the reason, UTF-8
     MESSAGES          one encoded message
     PIECE, ARRIVED    a part of a long encoded message, and its last part; MESSAGES may come between them
-    PING              empty, or `InitialMembers.encode()` after the handshake; releases before 0.5 ignore the body
+    PING              empty, or `InitialMembers.encode()` after the handshake
     PONG              empty
 
 The receiver 0 stands for any. After HELLO and WELCOME both sides send messages.
