@@ -138,7 +138,10 @@ class Journal:
             ring.add(begun + self._answers.take() + output)
             ring.inputs += 1
             if ring.is_full:
-                self._start_next_segment()
+                # The next header would hold the unsaved entries, once more for each follower. So wait for their save.
+                ring.allow(2 * self._unsaved_bytes())
+                if ring.is_full:
+                    self._start_next_segment()
         except Exception as error:
             self._stop(error)
 
@@ -172,6 +175,10 @@ class Journal:
             self._write(calls.STATUS.encode(()), calls.STATUS.encode_output, None)
 
     # -- starting and ending segments
+
+    def _unsaved_bytes(self) -> int:
+        tail = self._raw._raft.log.unstable
+        return sum(len(entry.data) for entry in tail.entries[tail.offset - tail.base :])
 
     def _begin_segment(self) -> None:
         """Start a segment with a header that holds the node's current state. Errors propagate."""

@@ -56,10 +56,13 @@ def test_recording_of_a_burst_has_a_few_times_its_bytes_and_replays(count, tmp_p
     for _ in range(count):
         alone.node.propose(bytes(4096))
     alone.work()
+    assert sum(file.stat().st_size for file in tmp_path.iterdir()) < 2.5 * count * 4096
+    for _ in range(count + 10):
+        alone.node.propose(bytes(4096))
+        alone.work()
     alone.node.close()
     files = list(tmp_path.iterdir())
-    assert len(files) > 2
-    assert sum(file.stat().st_size for file in files) < 6 * count * 4096
+    assert len(files) > 5, "segments end again"
     for file in files:
         play_all(file)
 
