@@ -75,10 +75,10 @@ async def _groups(count: int) -> float:
 def _from_thread(count: int) -> float:
     with BlockingHost(alone()) as host:
         group = host.open_group("values", Values())
-        group.propose(VALUE)
+        group.propose(VALUE).result()
         watch = Stopwatch()
         for _ in range(count):
-            group.propose(VALUE)
+            group.propose(VALUE).result()
         return watch.per(count)
 
 
