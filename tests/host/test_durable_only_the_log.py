@@ -331,6 +331,8 @@ def test_row_of_set_up_connection_stays_deleted_after_a_capture_and_a_restart(tm
         def set_up_connection(self, connection):
             connection.executescript(f"{TABLE} CREATE TEMP TABLE mine (a); INSERT INTO mine VALUES (7)")
             seed(connection)
+            connection.executescript(f"{TABLE} DROP TABLE IF EXISTS absent; CREATE TEMP TABLE later (a)")
+            connection.execute("PRAGMA user_version = 3")
             connection.execute("PRAGMA foreign_keys = ON")
 
     with closing(Seeded(tmp_path)) as orders:
@@ -356,6 +358,42 @@ def test_migration_in_set_up_connection_may_fill_the_column_that_it_adds(orders,
     orders.save(b"1")
     with closing(Migrated(killed(tmp_path / "state", tmp_path / "killed"))) as migrated:
         assert migrated.column("SELECT loud FROM orders") == ["FIRST"]
+
+
+MIGRATIONS = {
+    "rows only": ("UPDATE orders SET item = upper(item)", ["FIRST", "SECOND"]),
+    "move and drop": ("INSERT INTO orders SELECT * FROM old; DROP TABLE old", ["first", "second", "old"]),
+    "delete for an index": (
+        "DELETE FROM orders WHERE rowid > 1; CREATE UNIQUE INDEX one ON orders (item IS NULL)",
+        ["first"],
+    ),
+}
+
+
+@pytest.mark.parametrize(("script", "expected"), MIGRATIONS.values(), ids=MIGRATIONS)
+def test_migration_in_set_up_connection_may_begin_with_rows(orders, tmp_path, script, expected, caplog):
+    class Migrated(Orders):
+        schema = ""
+
+        def set_up_connection(self, connection):
+            if connection.execute("PRAGMA user_version").fetchone() == (0,):
+                connection.executescript(f"BEGIN; {script}; PRAGMA user_version = 1; COMMIT")
+
+    orders.run("INSERT INTO orders VALUES ('second'); CREATE TABLE old AS SELECT 'old'")
+    orders.save(b"1")
+    with closing(Migrated(killed(tmp_path / "state", tmp_path / "killed"))) as migrated:
+        assert migrated.column() == expected
+    assert "skipped" not in caplog.text
+
+
+def test_schema_may_move_the_rows_of_a_table_that_it_drops(orders, tmp_path):
+    merging = "CREATE TABLE IF NOT EXISTS old (item); INSERT INTO orders SELECT * FROM old; DROP TABLE old"
+    orders.run("DELETE FROM orders; CREATE TABLE old AS SELECT 'old'")
+    orders.save(b"1")
+    directory = killed(tmp_path / "state", tmp_path / "killed")
+    for _ in range(2):
+        with closing(with_schema(Orders.schema + merging)(directory)) as merged:
+            assert merged.column() == ["old"]
 
 
 def test_table_that_a_failed_start_has_created_gets_its_rows_at_the_next(tmp_path):
