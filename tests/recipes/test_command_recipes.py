@@ -152,6 +152,12 @@ def numbers(kind):
         (int, Enum("Size", "small large"), 2, True),
         (dict[str, list[int]], dict[str, list[float]], {"a": [1]}, True),
         (defstruct("Box", [("width", int)]), defstruct("Box", [("width", float)]), {"width": 1}, True),
+        (
+            dict[str, defstruct("Box", [("width", int)])],
+            dict[str, defstruct("Box", [("width", int)]) | list[defstruct("Box", [("width", float)])]],
+            {"a": {"width": 1}},
+            False,
+        ),
         (int, int | None, 1, False),
         (int, int | float, 1, False),
         (int, Any, 1, False),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from typing import Any, Final, get_type_hints
@@ -35,6 +36,7 @@ def conversions_of(annotation: Any, name: str) -> Parts:
     """Return a hash of the type as which each place within `annotation` reads a stored `int`, `float` and `str`.
 
     A place has no hash for a value that it refuses. So a wider type differs only if it converts what the other reads.
+    Nor has it one where classes of one name disagree, as `Box[int]` and `Box[float]` do: one of them may just be new.
     """
     kinds = types_in(annotation)
     places = [(name, kinds[0])]
@@ -42,7 +44,9 @@ def conversions_of(annotation: Any, name: str) -> Parts:
         cls = getattr(kind, "cls", None)
         owner = name if cls is annotation else getattr(getattr(cls, "__origin__", cls), "__name__", "")
         places += [(f"{owner}.{field.name}", field.type) for field in getattr(kind, "fields", ())]
-    return _hashed(pair for place, kind in places for pair in _conversions(place, kind))
+    readers = {pair for place, kind in places for pair in _conversions(place, kind)}
+    counts = Counter(place for place, _ in readers)
+    return _hashed((place, reader) for place, reader in readers if counts[place] == 1)
 
 
 def _conversions(place: str, kind: info.Type) -> Iterator[tuple[str, object]]:
