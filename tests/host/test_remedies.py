@@ -1,4 +1,4 @@
-"""Conditions that docs/troubleshooting.md and docs/host/reference.md attach to their advice, each followed and ignored."""
+"""Conditions that the manual attaches to its remedies for a host, each followed and ignored."""
 
 import asyncio
 import shutil

@@ -6,8 +6,8 @@
 
 The client finds the leader and stays connected to it. If the leader is lost, it resends all unanswered requests to the
 next one. With `forward=True`, it stays at the first node that serves it. Proposals belong to the client's session, so
-each is applied only once. `pyraft.host.net.node_finder` chooses and greets the nodes, and `pyraft.host.clients.server` is the
-server side.
+each is applied only once. `pyraft.host.net.node_finder` chooses and greets the nodes, and `pyraft.host.clients.server`
+is the server side.
 
     propose, read ─> unsent ─> in flight, up to the window ─> answers
                        └──────── retried after a lost connection or a refusal
