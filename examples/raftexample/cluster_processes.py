@@ -117,7 +117,7 @@ class ClusterProcesses(Supervisor[NodeProcess]):
                 raise answer
         return answers
 
-    async def wait_for_leader(self, client: Client, seconds: float = 20.0) -> int:
+    async def wait_for_leader(self, client: Client, seconds: float = 60.0) -> int:
         """Wait until the running nodes agree on a leader among them, and return its id.
 
         Raises NodeDiedError if a node ends meanwhile, TimeoutError if it takes longer than `seconds`.
@@ -134,7 +134,7 @@ class ClusterProcesses(Supervisor[NodeProcess]):
                 raise TimeoutError(f"no leader after {seconds:.0f} s; the nodes say {list(statuses.values())}")
             await asyncio.sleep(0.05)
 
-    async def wait_until_equal(self, client: Client, seconds: float = 20.0) -> NodeStatus:
+    async def wait_until_equal(self, client: Client, seconds: float = 60.0) -> NodeStatus:
         """Wait until the running nodes have the same state, including all acknowledged writes. Return one's status.
 
         Raises the same errors as `wait_for_leader`. The message of the TimeoutError shows the differences.

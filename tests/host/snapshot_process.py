@@ -213,14 +213,14 @@ class Nodes:
         leaders: set[int] = {one.last.get("leader", 0) for one in self.running.values()}
         return next(iter(leaders)) if len(leaders) == 1 else 0
 
-    def until(self, condition: Callable[[], bool], seconds: float = 60) -> None:
+    def until(self, condition: Callable[[], Any], seconds: float = 60) -> Any:
         from waiting import blocking_until  # not on the path of the nodes, which run this file as a script
 
         def check() -> None:
             dead = [id for id, one in self.running.items() if not one.is_running()]
             assert not dead, f"node {dead} has ended: {(self.directory / f'log-{dead[0]}').read_text()[-2000:]}"
 
-        blocking_until(condition, seconds=seconds, check=check, explain=lambda: f"see {self.directory}")
+        return blocking_until(condition, seconds=seconds, check=check, explain=lambda: f"see {self.directory}")
 
     def digests(self, seconds: float = 600) -> set[str]:
         """What the states of all who run add up to."""

@@ -88,6 +88,11 @@ class OldClient:
 
         return await self.nodes.until(f"a status of node {id}", holds)
 
+    async def wait_for_all(self, *ids):
+        """A majority answers the writes, so another node may still be starting."""
+        for id in ids:
+            await self.wait_for(id, lambda status: status["leader"])
+
 
 class FirstNodes(Nodes):
     """A node that joins has the bare --join of 0.1 there, and the addresses of the others today."""
@@ -184,6 +189,7 @@ def test_conversion_keeps_acknowledged_writes_after_member_changes_and_diverged_
 
         async def work(old):
             nodes.run(V0_1, 1, 2, 3, 4, 5)
+            await old.wait_for_all(1, 2, 3, 4)
             await old.put(1, *(f"first-{number}" for number in range(30)))
             await old.surely("POST", 1, "/-/members", json.dumps({"id": 5, "url": joiner.peer_url}))
             await old.wait_for(1, lambda status: [one["role"] for one in status["members"]] == ["voter"] * 5)
@@ -287,6 +293,7 @@ def test_conversion_that_a_release_has_begun_is_finished_and_still_notices_a_lat
 
         async def work(old, *keys):
             nodes.run(V0_1, 1, 2, 3)
+            await old.wait_for_all(1, 2, 3)
             await old.put(1, *keys)
             await nodes.end("stop", 1, 2, 3)
 

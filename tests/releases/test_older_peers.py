@@ -34,6 +34,7 @@ def test_node_beside_0_17_says_why_it_does_not_serve_and_a_restart_of_all_keeps_
     async def scenario():
         nodes.run(V0_17, 1, 2, 3)
         async with Client(nodes.urls) as client:
+            await nodes.wait_for_leader(client)  # The writes do not need node 3, which may still be starting.
             await write(client, b"before")
             await nodes.end("stop", 3)
             nodes.run(TODAY, 3)

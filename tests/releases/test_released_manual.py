@@ -201,7 +201,7 @@ def test_ready_loop_tutorial_keeps_its_keys_through_a_member_replacement_and_a_k
     nodes = {id: reader.start("node.py", id, "--first-start") for id in (1, 2, 3, 4)}
     for number in range(1, 21):
         retry(1, f"set key{number} {number}")
-    assert retry(2, "get key7") == "ok 7\n"
+    assert retry(2, "get key7") == retry(3, "get key7") == "ok 7\n"  # Node 3 needs its file before it is killed.
     retry(1, "add 4")
     assert retry(4, "get key1") == "ok 1\n"
     retry(2, "remove 1")

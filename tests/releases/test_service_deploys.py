@@ -144,11 +144,13 @@ class Deployment(Nodes):
             selling = asyncio.create_task(self._sell(client))
             try:
                 await self.sells()
+                await self.serves(*self.nodes)  # Two nodes suffice for the sales; the third may still be starting.
                 yield
                 await self.sells()
                 await self.calling.acquire()
             finally:
                 selling.cancel()
+            await self.serves(*self.nodes)
             states = []
             for id in self.nodes:
                 async with AdminClient(self.admin[id]) as admin:

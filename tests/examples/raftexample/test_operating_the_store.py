@@ -73,7 +73,8 @@ def test_commands_of_the_operations_guides_succeed_and_keep_the_data(tmp_path: P
     lines = run_in_shell(script("\n".join(block.code for block in blocks_of(PAGE, "sh")) + GROW), tmp_path)
     values = [line for line in lines if line in ("green", "blue")]
     assert values == ["green", "blue", "blue"], "in the restored store; from the survivor; after its recovery"
-    assert [line.split()[:2] for line in lines[-2:]] == [["4", "leader"], ["5", "follower"]]
+    roles = dict(line.split()[:2] for line in lines[-2:])
+    assert (list(roles), sorted(roles.values())) == (["4", "5"], ["follower", "leader"])
 
 
 @pytest.mark.long

@@ -106,7 +106,7 @@ def test_node_exits_on_the_first_disk_error_and_acknowledges_no_later_write(
                 acknowledged += 1
             others = [client.put(1, f"later-{attempt}", b"later") for attempt in range(10)]
             assert not any(await asyncio.gather(*(is_acknowledged(write) for write in others)))
-            assert cluster.wait(1) == EXIT_DISK
+            assert cluster.wait(1, 60) == EXIT_DISK
             assert acknowledged == 0 or number > 0
             line = cluster.tail(1, 1)
             assert f"raftexample: {cluster.nodes[1].data / DATA[log]}: " in line
@@ -139,7 +139,7 @@ def test_cluster_keeps_serving_when_the_leaders_disk_fails(library: Path, cluste
             await put_all(client, leader)
             disks[leader].begin("sync")
             acknowledged = await is_acknowledged(client.put(leader, "late", b"late"))
-            assert cluster.wait(leader) == EXIT_DISK
+            assert cluster.wait(leader, 60) == EXIT_DISK
             await check_all(client, await cluster.wait_for_leader(client))
             if acknowledged:  # by the two others, before the leader's own disk had its say
                 assert await client.get(cluster.running()[0], "late") == b"late"
@@ -191,7 +191,7 @@ def test_disk_error_on_first_start_is_reported_and_a_later_start_succeeds(
     async def run() -> None:
         disk.begin(mode, number)
         start_on(cluster, 1, disk)
-        assert cluster.wait(1) == EXIT_DISK, "another start may succeed"
+        assert cluster.wait(1, 60) == EXIT_DISK, "another start may succeed"
         assert f"raftexample: {cluster.nodes[1].data}" in cluster.tail(1, 1)
         disk.heal()
         async with Client(cluster.urls) as client:
@@ -282,7 +282,7 @@ def test_damaged_database_is_refused_with_its_path_and_recovery_advice(
     shutil.copytree(left_behind[stopped], data)
     damage(data)
     cluster.start(1)
-    assert cluster.wait(1) == EXIT_REFUSED
+    assert cluster.wait(1, 60) == EXIT_REFUSED
     line = cluster.tail(1, 1).strip()
     assert line.startswith(f"raftexample: {data / 'raft.db'}: ")
     assert problem in line

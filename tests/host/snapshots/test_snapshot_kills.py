@@ -26,7 +26,7 @@ def test_snapshot_transfer_completes_after_the_follower_and_the_sender_are_kille
         nodes.start(3)
         nodes.until(lambda: nodes.running[3].last.get("snapshot_resumed_bytes", 0) > 2 << 20 or has_all(nodes, 3))
         sent = nodes.all_sent()
-        sender = nodes.leader()
+        sender = nodes.until(nodes.leader)
         nodes.kill(sender)
         nodes.start(sender)
         nodes.until(lambda: all(has_all(nodes, id) for id in nodes.running))

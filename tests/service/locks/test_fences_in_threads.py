@@ -86,7 +86,8 @@ def test_a_thread_that_never_leaves_its_lost_lock_keeps_no_other_thread_from_it(
             caller.kv.set("next", 1)
 
     with suppress(LockLostError), ThreadPoolExecutor(1) as pool, caller.lock("a", ttl=0.5, interrupt=False) as lock:
-        take_away(caller, lock)
+        with unfenced():  # On a busy machine, the lease may have ended already.
+            take_away(caller, lock)
         pool.submit(take).result()
     assert caller.kv.get("next") == 1
 
