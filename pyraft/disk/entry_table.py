@@ -14,7 +14,7 @@ import sqlite3
 from collections.abc import Iterator
 from typing import Final
 
-from pyraft.disk.tables import CRC_BIAS, SPAN, checksum
+from pyraft.disk.tables import CRC_BIAS, SPAN, checksum, entry_checksum
 from raftpb import Entry
 
 
@@ -40,7 +40,7 @@ class EntriesByKey:
         rows = []
         for entry in entries:
             numbers = (group, entry.index, entry.term, int(entry.type))
-            rows.append((*numbers, entry.data, checksum("entries", numbers, entry.data)))
+            rows.append((*numbers, entry.data, entry_checksum(*numbers, entry.data)))
         self._connection.executemany("INSERT INTO entries VALUES (?, ?, ?, ?, ?, ?)", rows)
 
 
@@ -76,7 +76,7 @@ class EntriesByRowid:
             if start not in spans:
                 self._add_span(group, start)
             kind = int(entry.type)
-            crc = checksum("entries", (group, entry.index, entry.term, kind), entry.data)
+            crc = entry_checksum(group, entry.index, entry.term, kind, entry.data)
             rows.append((spans[start] + offset, entry.term, kind, entry.data, crc - CRC_BIAS))
         self._connection.executemany("INSERT INTO entries VALUES (?, ?, ?, ?, ?)", rows)
 

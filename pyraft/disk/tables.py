@@ -17,6 +17,7 @@ import sqlite3
 import struct
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 from typing import Final
 
@@ -39,6 +40,9 @@ CRC_BIAS: Final = 1 << 31
 """Format 3 subtracts this from the checksum of an entry, so that SQLite stores it in four bytes and never in six."""
 
 _BINARY: Final = (bytes, bytearray, memoryview)
+_entry_type: Final = cache(EntryType)
+_ENTRY_HEAD: Final = struct.Struct(">5q")
+_ENTRY_SEED: Final = crc32(b"entries")
 
 _TABLES_2: Final = {
     "entries": (
@@ -232,7 +236,7 @@ class Reader:
         last_term = 0
         held: list[Entry] = []
         for group, index, term, type, data, crc in self._run(_READ_ENTRIES[self._format()].format(which=which)):
-            if checksum("entries", (group, index, term, type), data) != crc:
+            if entry_checksum(group, index, term, type, data) != crc:
                 raise damaged(self._path, f"entry {index} of group {group} has a wrong checksum")
             if group != log.group:
                 log = summaries.get(group) or LogSummary(group, offset=index - 1)
@@ -241,7 +245,7 @@ class Reader:
             if index != log.offset + 1 + len(held) or term < last_term:
                 raise damaged(self._path, f"entry {index} of group {group} does not follow the one before it")
             last_term = term
-            held.append(Entry(EntryType(type), term, index, data))
+            held.append(Entry(_entry_type(type), term, index, data))
         return entries
 
     def _log(self, log: LogSummary, snapshot: Snapshot, entries: list[Entry]) -> MemoryStorage:
@@ -267,6 +271,14 @@ def checksum(table: str, numbers: Sequence[object], *contents: object) -> int:
     except struct.error:
         return -1
     return crc
+
+
+def entry_checksum(group: int, index: int, term: int, type: int, data: bytes) -> int:
+    """Return the `checksum` of a row of `entries`. A log has so many that it pays to prepare the constant parts."""
+    try:
+        return crc32(data, crc32(_ENTRY_HEAD.pack(group, index, term, type, len(data)), _ENTRY_SEED))
+    except (struct.error, TypeError):
+        return -1
 
 
 def cannot_open(path: Path, error: Exception) -> DataDirectoryError:
