@@ -44,7 +44,7 @@ def tmp_path() -> Iterator[Path]:
 @pytest.mark.slow
 def test_a_second_process_is_refused_until_the_first_is_gone(tmp_path: Path) -> None:
     source = (
-        "import sys\nfrom pathlib import Path\nfrom pyraft.host.log.sqlite import open_sqlite\n"
+        "import sys\nfrom pathlib import Path\nfrom pyraft.disk.sqlite import open_sqlite\n"
         "log = open_sqlite(Path(sys.argv[1]), cluster='cluster', cluster_id='id', node=1)\n"
         "print('open', flush=True)\nsys.stdin.read()\n"
     )

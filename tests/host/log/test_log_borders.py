@@ -235,7 +235,7 @@ def test_busy_writer_gives_its_store_nothing_after_a_failed_commit(tmp_path, mon
 
 CLOSE_IN_A_CHILD = """
 import os, sys
-from pyraft.host.log.directory import DirectoryLockedError
+from pyraft.disk.directory import DirectoryLockedError
 from pyraft.host.log.interface import GroupRecord
 from pyraft.host.log.kinds import find_kind
 
