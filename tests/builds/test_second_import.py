@@ -28,7 +28,7 @@ def warnings_of(package, kept=None):
     return [line for line in errors.splitlines() if "RuntimeWarning: pyraft was imported twice" in line]
 
 
-@pytest.mark.parametrize("package", ["pyraft", "pyraft.host"])
+@pytest.mark.parametrize("package", ["pyraft", "pyraft.io", "pyraft.host"])
 def test_a_second_import_warns_only_in_the_compiled_build(package):
     assert len(warnings_of(package)) == int(COMPILED)
 

@@ -31,7 +31,7 @@ def _as_subclass(usual):
     if kind in _BUILT_IN:
         return type("Subclass", (kind,), {})(usual)
     # The core's values are final: compiled, nothing can derive from them.
-    if dataclasses.is_dataclass(kind) and kind.__module__.startswith("pyraft.host."):
+    if dataclasses.is_dataclass(kind) and kind.__module__.startswith(("pyraft.host.", "pyraft.net.", "pyraft.disk.")):
         fields = {field.name: getattr(usual, field.name) for field in dataclasses.fields(kind) if field.init}
         return type("Subclass", (kind,), {})(**fields)
     return DOES_NOT_APPLY

@@ -143,6 +143,8 @@ class Client:
         check_is_number("seconds", seconds)
         check_type("group", group, str, "the name of a group")
         check_tls(tls)
+        if limits is not None:
+            check_type("limits", limits, Limits)
         if not seconds > 0:
             raise ValueError(f"seconds is {seconds}; expected more than 0")
         if len(group.encode()) > MAX_GROUP_BYTES:
