@@ -203,13 +203,17 @@ async def _write_on_node(node: LocalNode, request: bytes, term: int) -> bytes:
         raise
 
 
-async def propose_on_client(client: object, send: Callable[[bytes], Awaitable[bytes]], request: bytes) -> bytes:
+async def propose_on_client(
+    client: object, send: Callable[[bytes], Awaitable[bytes]], is_checked: Callable[[], Awaitable[bool]], request: bytes
+) -> bytes:
     """Send a write under its fences. Raises LockLostError, and as `send`.
 
-    A client does not know the protocol version, so it always tries the envelope: an upgrade then counts at once.
+    `is_checked` asks whether the cluster takes an envelope, so an upgrade counts at once. Just trying one would not do:
+    if its first node dies and the next refuses it, its outcome is unknown.
     """
     try:
-        while tokens := _conditions(client)[0]:
+        takes_envelope = bool(_conditions(client)[0]) and await is_checked()
+        while (tokens := _conditions(client)[0]) and takes_envelope:
             try:
                 reply = await send(wrap(tokens, request))
             except RequestRefusedError as error:

@@ -32,11 +32,18 @@ class NameSender:
 
     async def prefix(self, method: Method, read: Callable[[bytes], Awaitable[bytes]]) -> bytes:
         """Return what goes before a call of `method`. `read` sends a query to the service."""
-        if not self._are_taken and (now := asyncio.get_running_loop().time()) >= self._asked_at + _ASK_AGAIN_SECONDS:
+        if not self._are_taken and asyncio.get_running_loop().time() >= self._asked_at + _ASK_AGAIN_SECONDS:
+            await self.has_level(read)
+        return b"%b%b\0" % (NAMED, method.parameter_list) if self._are_taken else b""
+
+    async def has_level(self, read: Callable[[bytes], Awaitable[bytes]]) -> bool:
+        """Return True if the service has `NAMES_LEVEL`, which is that of fenced writes too. Ask until it has."""
+        if not self._are_taken:
+            now = asyncio.get_running_loop().time()
             with suppress(RequestRefusedError):  # The node's release lacks the query.
                 self._are_taken = await read(NAMED) == b"\1"
             self._asked_at = now
-        return b"%b%b\0" % (NAMED, method.parameter_list) if self._are_taken else b""
+        return self._are_taken
 
 
 def split_names(data: bytes) -> tuple[bytes, bytes]:

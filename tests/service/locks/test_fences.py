@@ -365,6 +365,28 @@ async def test_below_protocol_version_4_only_the_holder_checks_and_an_upgrade_co
     assert set(await node.kv.items()) == {"unchecked", "held"}
 
 
+@pytest.mark.parametrize("write", WRITES)
+@virtual
+async def test_below_protocol_version_4_a_write_in_a_lock_survives_the_death_of_its_node(write, monkeypatch):
+    """The next node would refuse a fenced write, and the client could not tell whether the first had applied it."""
+    monkeypatch.setattr(
+        "pyraft.service.server.node.raise_level", lambda group, is_new: raise_level(group, is_new=False)
+    )
+    monkeypatch.setattr("rafttest.service.cluster.LEVELS", SimpleNamespace(newest=3))
+    nodes = await start_cluster(Service(Shop), replay=False)
+    leader, client = await nodes.leader(), nodes.client()
+    await client.call(Shop.add, "milk")
+    await client.kv.set("old", 1)
+    before = await contents(client)
+    async with client.lock("till", ttl=60):
+        leader.pause()
+        writing = asyncio.ensure_future(WRITES[write](client))
+        await asyncio.sleep(0.1)
+        leader.kill()
+        await writing
+    assert await contents(client) != before
+
+
 @pytest.mark.parametrize("data", [ENVELOPE, ENVELOPE + b"\x92\x91\x92\xa1\xff\1\xc4\0", wrap([], wrap([], b""))])
 @virtual
 async def test_the_client_port_keeps_a_malformed_envelope_out_of_the_log(data):

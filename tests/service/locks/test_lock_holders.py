@@ -41,6 +41,7 @@ def test_a_write_interrupted_by_a_lost_lock_reports_may_still_happen(kind, write
         send, read = WRITES[write]
         with pytest.raises(LockLostError, match="may have been applied") as caught:
             async with getattr(client, kind)("a", ttl=1):
+                await client.kv.set("first", 1)  # The first write asks for the protocol version.
                 nodes[1].pause()
                 await send(client)
         nodes[1].resume()
