@@ -34,7 +34,7 @@ the reader searches for a Mark, or for any record within 64 KiB.)
 **What it costs.** For each input: encoding the message once more (for a Ready: its messages and entries), one CRC-32
 (0.5 ms per MiB), and two small bytes objects. For each Ready: one write into the page cache. For each segment: one
 exported state. There is no compression and no thread. Each Storage call by the core costs one more Python call, but in
-normal operation the core makes none. `python -m benchmarks.recording` measures the cost.
+normal operation the core makes none. `python -m benchmarks.wide` measures the cost.
 
 **Untrusted files.** Reading raises only RecordingError, whoever wrote the file, or OSError if it is unreadable. Lengths
 are checked against the file size, nothing is evaluated, and no class is looked up by a name from the file. If a state
