@@ -26,6 +26,7 @@ from pyraft.admin.directory import admin_urls
 from pyraft.admin.problems import Problem, drift_problems, group_problems, node_problems
 from pyraft.admin.state import lags_of, role_of
 from pyraft.host import Group, Host, NotServedError, TlsFiles
+from pyraft.pem_files import client_context
 from pyraft.util.workers import outlive
 
 _ANSWER_SECONDS: Final = 0.8
@@ -37,12 +38,15 @@ class Overview:
     """Serves the data that the dashboard shows about this node and the other members.
 
     It queries each other member at that member's `HostOptions.client_address`, and verifies its certificate with the
-    SSL context `trusted`. `more` is a function that returns additional fields to report about this node.
+    SSL context `trusted`. None stands for the system's CAs, which are slow to load, and so wait for the first query.
+    `more` is a function that returns additional fields to report about this node.
     """
 
     _node_name = ""
 
-    def __init__(self, host: Host, trusted: ssl.SSLContext, more: Callable[[], Mapping[str, object]] = dict) -> None:
+    def __init__(
+        self, host: Host, trusted: ssl.SSLContext | None, more: Callable[[], Mapping[str, object]] = dict
+    ) -> None:
         self._host = host
         self._trusted = trusted
         self._more = more
@@ -145,7 +149,7 @@ class Overview:
         if not str(member["client_url"]).lower().startswith(scheme):
             return None
         if self._session is None:
-            connector = NodeConnector(self._trusted, self._node_name)
+            connector = NodeConnector(self._trusted or client_context(), self._node_name)
             self._session = aiohttp.ClientSession(
                 connector=connector, timeout=aiohttp.ClientTimeout(total=_ANSWER_SECONDS)
             )

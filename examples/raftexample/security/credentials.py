@@ -30,8 +30,8 @@ class Credentials:
     peers: TlsFiles | None
     stream: TlsFiles | None
     """TLS files for clients of the stream port."""
-    others: ssl.SSLContext
-    """TLS context for connecting to other nodes' client ports."""
+    others: ssl.SSLContext | None
+    """TLS context for connecting to other nodes' client ports; None for the system's CAs."""
     ends: Mapping[str, Reloading[float]]
     """Expiry of each of this node's certificates, by use, in Unix time."""
 
@@ -45,7 +45,7 @@ def read_credentials(settings: Settings) -> Credentials:
     clients, ends = None, {}
     try:
         tokens = TokenFile(settings.tokens_file, seconds=_TOKENS_SECONDS) if settings.tokens_file else None
-        others = renewing_context(partial(client_context, trusted), trusted) if trusted else client_context()
+        others = renewing_context(partial(client_context, trusted), trusted) if trusted else None
         if certificate and key:
             make = partial(_for_clients, certificate, key)
             clients = renewing_context(make, certificate, key)
