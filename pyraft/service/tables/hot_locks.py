@@ -6,8 +6,8 @@ away. So waiting writers announce themselves with a token in a second lock, whic
 
 - For a key, writers join the queue of a held lock. While other writers are announced, they first poll for about a
   second at most. This leaves a gap between writers.
-- For a prefix, writers wait outside the queue, so that range readers can share the lock. No new range reader starts
-  while writers wait.
+- For a prefix, writers wait outside the queue for about a second, so that range readers can share the lock. No new
+  range reader starts while writers wait.
 """
 
 from __future__ import annotations
@@ -101,7 +101,7 @@ class HotLocks:
                     await stack.enter_async_context(self._token(_WAITING + text))
             else:
                 await stack.enter_async_context(self._token(_WAITING + text))
-                # Workers of release 0.4 do not yield to waiting writers, so the lock may never become free.
+                # Each poll is a linearizable read, so wait for a long scan in the queue.
                 must_queue = text in await self._poll_until_free(text)
             if must_queue:
                 await stack.enter_async_context(self._lock(text))
