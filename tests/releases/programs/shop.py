@@ -10,6 +10,7 @@ shop.py show ADDRESSES            prints all that a client can see, as JSON
 import asyncio
 import os
 import sys
+import threading
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from decimal import Decimal
@@ -137,9 +138,11 @@ async def sell(tx, name, number):
 
 
 async def load(client, name, _route):
-    ended, count = asyncio.create_task(asyncio.to_thread(sys.stdin.read)), 0
+    # After an exception, Python would wait for any other kind of thread, and abort if this one had locked sys.stdin.
+    until_end, count = threading.Thread(target=os.read, args=(0, 1), daemon=True), 0
+    until_end.start()
     watch = client.kv.watch(f"kept/{name}/", after=(await client.kv.items("kept/")).revision)
-    while not ended.done():
+    while until_end.is_alive():
         count += 1
         await write(client, name, count)
         assert (await anext(watch)).value["number"] == count
