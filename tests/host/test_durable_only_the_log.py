@@ -1,7 +1,7 @@
 """Only the log changes a SqliteStateMachine: what it refuses, and the ordinary SQL that must keep working."""
 
 import sqlite3
-from contextlib import closing
+from contextlib import closing, suppress
 from types import SimpleNamespace
 
 import pytest
@@ -323,28 +323,124 @@ SEEDS = {
 }
 
 
+def with_set_up(set_up):
+    return type("Other", (Orders,), {"schema": "", "set_up_connection": lambda _, connection: set_up(connection)})
+
+
+def seeded_by(seed):
+    def set_up(connection):
+        connection.executescript(f"{TABLE} CREATE TEMP TABLE mine (a)")
+        seed(connection)
+        connection.execute("INSERT INTO mine VALUES (?)", (7,))
+        seed(connection)
+        connection.executescript(f"{TABLE} DROP TABLE IF EXISTS absent; CREATE TEMP TABLE later (a)")
+        seed(connection)
+        connection.execute("PRAGMA user_version = 3")
+        connection.execute("PRAGMA foreign_keys = ON")
+
+    return with_set_up(set_up)
+
+
 @pytest.mark.parametrize("seed", SEEDS.values(), ids=SEEDS)
-def test_row_of_set_up_connection_stays_deleted_after_a_capture_and_a_restart(tmp_path, seed, caplog):
-    class Seeded(Orders):
-        schema = ""
+def test_seed_of_set_up_connection_that_leaves_the_same_rows_passes(tmp_path, seed, caplog):
+    with closing(seeded_by(seed)(tmp_path)) as orders:
+        orders.run("UPDATE orders SET rowid = 9")
+        orders.save(b"1")
+    with closing(seeded_by(seed)(tmp_path)) as orders:
+        assert orders.column("SELECT rowid || item FROM orders") == ["9seed"]
+        assert orders.column("SELECT a FROM mine UNION SELECT a FROM later") == [7]
+        assert orders.column("PRAGMA foreign_keys") == [1]
+    assert caplog.text == ""
 
-        def set_up_connection(self, connection):
-            connection.executescript(f"{TABLE} CREATE TEMP TABLE mine (a); INSERT INTO mine VALUES (7)")
-            seed(connection)
-            connection.executescript(f"{TABLE} DROP TABLE IF EXISTS absent; CREATE TEMP TABLE later (a)")
-            connection.execute("PRAGMA user_version = 3")
-            connection.execute("PRAGMA foreign_keys = ON")
 
-    with closing(Seeded(tmp_path)) as orders:
-        assert orders.column() == ["seed"]
+@pytest.mark.parametrize("seed", SEEDS.values(), ids=SEEDS)
+def test_seed_that_a_request_has_changed_is_in_no_capture_and_is_refused_at_a_restart(tmp_path, seed):
+    with closing(seeded_by(seed)(tmp_path)) as orders:
         orders.run("UPDATE orders SET item = 'kept'")
         orders.save(b"1")
         with closing(orders.capture()) as captured, captured.reading() as connection:
             assert connection.execute("SELECT item FROM orders").fetchall() == [("kept",)]
-    with closing(Seeded(tmp_path)) as orders:
+    with pytest.raises(sqlite3.OperationalError, match=r"changes the rows of orders.*`schema`.*user_version"):
+        seeded_by(seed)(tmp_path)
+    with closing(Orders(tmp_path)) as orders:
         assert orders.column() == ["kept"]
-        assert orders.column("SELECT a FROM mine") + orders.column("PRAGMA foreign_keys") == [7, 1]
-    assert "set_up_connection changes the table orders" in caplog.text
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "UPDATE orders SET item = CAST(item AS BLOB)",
+        "BEGIN; DELETE FROM orders; COMMIT; BEGIN; ROLLBACK",
+        "WITH one (n) AS (SELECT 1) INSERT INTO orders SELECT n FROM one RETURNING item",
+        "DELETE FROM orders; PRAGMA foreign_keys = OFF; PRAGMA user_version = 1",
+        "SAVEPOINT mine; DELETE FROM orders; RELEASE mine",
+        "CREATE TEMP TABLE a (a); CREATE TEMP TRIGGER t AFTER INSERT ON a BEGIN DELETE FROM orders; END;"
+        "INSERT INTO a VALUES (1)",
+    ],
+)
+def test_set_up_connection_that_changes_rows_is_refused_even_if_it_catches_the_error(orders, tmp_path, script):
+    def set_up(connection):
+        with suppress(sqlite3.Error), connection:
+            connection.executescript(script)
+
+    orders.save(b"1")
+    directory = killed(tmp_path / "state", tmp_path / "killed")
+    with pytest.raises(sqlite3.OperationalError, match="changes the rows of orders"):
+        with_set_up(set_up)(directory)
+    with closing(Orders(directory)) as restarted:
+        assert restarted.column() == ["first"]
+
+
+@pytest.mark.parametrize("first", ["", "INSERT OR IGNORE INTO orders VALUES ('first');"])
+def test_write_that_set_up_connection_rolls_back_is_no_part_of_its_migration(orders, tmp_path, first):
+    script = f"{first} BEGIN; DELETE FROM orders; ROLLBACK; INSERT INTO orders VALUES ('new'); PRAGMA user_version = 1"
+    orders.save(b"1")
+    directory = killed(tmp_path / "state", tmp_path / "killed")
+    with_set_up(lambda connection: connection.executescript(script))(directory).close()
+    with closing(Orders(directory)) as restarted:
+        assert restarted.column() == ["first", "new"]
+
+
+def is_new_by_rowcount(connection):
+    return connection.execute("INSERT OR IGNORE INTO done VALUES (?)", ("loud",)).rowcount == 1
+
+
+def is_new_by_returning(connection):
+    return connection.execute("INSERT OR IGNORE INTO done VALUES ('loud') RETURNING name").fetchone()
+
+
+def is_new_by_error(connection):
+    with suppress(sqlite3.IntegrityError):
+        return connection.execute("INSERT INTO done VALUES ('loud')")
+
+
+@pytest.mark.parametrize("is_new", [is_new_by_rowcount, is_new_by_returning, is_new_by_error])
+def test_migration_that_decides_by_the_result_of_a_write_runs_once(orders, tmp_path, is_new):
+    def set_up(connection):
+        if is_new(connection) and connection.execute("PRAGMA table_info(orders)").fetchall():
+            connection.executescript("ALTER TABLE orders ADD loud; UPDATE orders SET loud = upper(item)")
+
+    orders.run("CREATE TABLE done (name PRIMARY KEY)")
+    orders.save(b"1")
+    directory = killed(tmp_path / "state", tmp_path / "killed")
+    for _ in range(2):
+        with closing(with_set_up(set_up)(directory)) as migrated, closing(migrated.capture()):
+            assert migrated.column("SELECT loud FROM orders") == ["FIRST"]
+
+
+def test_capture_beside_unsaved_requests_needs_no_lock_for_a_seed(tmp_path):
+    counts = []
+
+    def set_up(connection):
+        connection.execute(TABLE)
+        counts.append(connection.execute("INSERT OR IGNORE INTO orders VALUES ('seed')").rowcount)
+
+    with closing(with_set_up(set_up)(tmp_path)) as orders:
+        orders.save(b"1")
+        orders.run("DELETE FROM orders")
+        with closing(orders.capture()) as captured, captured.reading() as connection:
+            assert connection.execute("SELECT item FROM orders").fetchall() == [("seed",)]
+    assert counts == [1, 0]
 
 
 def test_migration_in_set_up_connection_may_fill_the_column_that_it_adds(orders, tmp_path):
@@ -371,7 +467,7 @@ MIGRATIONS = {
 
 
 @pytest.mark.parametrize(("script", "expected"), MIGRATIONS.values(), ids=MIGRATIONS)
-def test_migration_in_set_up_connection_may_begin_with_rows(orders, tmp_path, script, expected, caplog):
+def test_migration_in_set_up_connection_may_begin_with_rows(orders, tmp_path, script, expected):
     class Migrated(Orders):
         schema = ""
 
@@ -383,7 +479,6 @@ def test_migration_in_set_up_connection_may_begin_with_rows(orders, tmp_path, sc
     orders.save(b"1")
     with closing(Migrated(killed(tmp_path / "state", tmp_path / "killed"))) as migrated:
         assert migrated.column() == expected
-    assert "skipped" not in caplog.text
 
 
 def test_schema_may_move_the_rows_of_a_table_that_it_drops(orders, tmp_path):

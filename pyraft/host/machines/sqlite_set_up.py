@@ -1,0 +1,207 @@
+"""Runs `set_up_connection` of a SqliteStateMachine, which happens at every start and for every snapshot.
+
+After a save, the rows belong to the log, and only a migration may change them: a call that changes the schema or
+`user_version`, which the next start does not repeat. A migration may begin with rows, and decide by what its writes
+return. So they run on trial, in a transaction that the application cannot commit:
+
+    a change of the schema or of user_version follows     they are kept, and the rest of the call is free
+    they leave the same rows, as a seed does              they are undone, which also keeps the rowids
+    they leave other rows                                 they are undone and refused
+
+A trial ends with the call, or before a statement that a transaction would hinder or undo, such as a setting.
+"""
+
+from __future__ import annotations
+
+import re
+import sqlite3
+from collections.abc import Callable
+from functools import partial
+from hashlib import blake2b
+from itertools import count
+from typing import Any, Final
+
+from pyraft.host.machines.sqlite_connection import WRITING_VERBS, StateConnection, only_reads
+from pyraft.host.machines.sqlite_row_guard import RowGuard
+from pyraft.host.machines.sqlite_schema import DEFINING_VERBS, is_saved, unless_kept
+
+_READING_PRAGMA: Final = re.compile(r"\bPRAGMA\s+(?:\w+\.)?\w+_(?:version|x?info|list|check)\b", re.IGNORECASE)
+_MAIN: Final = 0
+_COMPILED: Final = count()
+_REFUSED: Final = (
+    "set_up_connection changes the rows of {}, which no other replica would do at this point of the log. Propose the "
+    "change as a request, or put a new state's first rows into `schema`. If it is a migration, raise "
+    "PRAGMA user_version before its writes"
+)
+
+
+def run_set_up(
+    connection: StateConnection, set_up: Callable[[sqlite3.Connection], None], *, is_capture: bool = False
+) -> None:
+    """Call `set_up`. Raises `sqlite3.OperationalError` if it changes saved rows outside a migration.
+
+    A capture shows the rows as the log has left them, so on its connection such changes are just undone.
+    """
+    if not is_saved(connection):
+        set_up(connection)
+        return
+    connection.set_up = trial = _Trial(connection, is_capture=is_capture)
+    try:
+        set_up(connection)
+        trial.undo()
+    finally:
+        connection.set_up = None
+
+
+class _Trial:
+    """Runs the statements of one call of `set_up_connection`, until it turns out to be a migration."""
+
+    def __init__(self, connection: StateConnection, *, is_capture: bool) -> None:
+        self._connection = connection
+        self._is_capture = is_capture
+        self._is_open = False
+        self._tables: set[str] = set()
+        """The tables that the open trial may have changed."""
+        self._changes_before = 0
+        self._is_nested = False
+        """True if the trial has begun in a transaction of the application, which is still open."""
+        self._has_begun = False
+        """True if the application has begun a transaction during the trial, which is still open."""
+        self._refusal = ""
+        """It is raised again at each step, since the application may catch it."""
+
+    def run(self, verb: str, execute: Callable[..., object], sql: str, *parameters: object) -> None:
+        """Call `execute`, a method of the application's cursor, for a statement."""
+        self._check()
+        connection, statement = self._connection, partial(execute, sql, *parameters)
+        if verb in WRITING_VERBS and not only_reads(verb, sql):
+            self._write(execute, sql, *parameters)
+            return
+        changed = _changed_schemas(connection, verb, sql)
+        if _MAIN in changed:
+            statement()
+            self._close()
+            connection.set_up = None
+            return
+        is_reading = _READING_PRAGMA.search(sql) if verb == "PRAGMA" else not verb or only_reads(verb, sql)
+        if changed or not (is_reading or verb in DEFINING_VERBS):
+            self.undo()
+        statement()
+
+    def take_control(self, verb: str) -> bool:
+        """Map a BEGIN, COMMIT, END or ROLLBACK onto the open trial; return whether it was intercepted."""
+        self._check()
+        if not self._is_open:
+            return False
+        if verb == "ROLLBACK" and self._is_nested:
+            self._is_open = False
+            return False
+        if verb == "BEGIN":
+            self._connection.query("SAVEPOINT pyraft_begun")
+        elif verb == "ROLLBACK" and self._has_begun:
+            self._connection.query("ROLLBACK TO pyraft_begun")
+        self._is_nested, self._has_begun = False, verb == "BEGIN"
+        return True
+
+    def undo(self) -> None:
+        """Undo the open trial, if there is one. Raises `sqlite3.OperationalError` if it has left other rows."""
+        self._check()
+        if self._is_open:
+            connection = self._connection
+            has_written = not self._is_capture and connection.total_changes != self._changes_before
+            after = {table: _digest(connection, table) for table in sorted(self._tables) if has_written}
+            connection.finish_cursors()
+            connection.query("ROLLBACK TO pyraft_trial")
+            self._close()
+            if changed := [table for table, digest in after.items() if digest != _digest(connection, table)]:
+                self._refusal = _REFUSED.format(", ".join(changed))
+                self._check()
+
+    def _check(self) -> None:
+        if self._refusal:
+            raise sqlite3.OperationalError(self._refusal)
+        self._is_open &= self._connection.in_transaction  # SQLite rolls back after some errors
+
+    def _write(self, execute: Any, sql: str, *parameters: object) -> None:
+        connection = self._connection
+        if not _writes_to_state(connection, sql):
+            self.undo()  # The rows of a TEMP table must outlast the trial.
+            execute(sql, *parameters)
+            return
+        if not self._is_open:
+            self._open()
+        if self._is_capture and not self._lock():
+            sqlite3.Cursor.executemany(execute.__self__, "DELETE FROM pyraft_saved", [])  # sets `rowcount` to 0
+            return
+        with connection.asking(RowGuard(connection.query, self._note, allows_savepoints=True)):
+            execute(sql, *parameters)
+
+    def _note(self, table: str, is_in_trigger: bool) -> bool:
+        self._tables.add(table)
+        return False
+
+    def _open(self) -> None:
+        connection = self._connection
+        self._is_nested, self._has_begun = connection.in_transaction, False
+        if not self._is_nested:
+            connection.query("BEGIN")
+        connection.query("SAVEPOINT pyraft_trial")
+        self._is_open, self._tables, self._changes_before = True, set(), connection.total_changes
+
+    def _lock(self) -> bool:
+        """Take the write lock; return False at once if the state has it for unsaved requests."""
+        timeout = self._connection.number("busy_timeout")
+        self._connection.query("PRAGMA busy_timeout=0")
+        try:
+            self._connection.query("DELETE FROM pyraft_saved WHERE 0")
+        except sqlite3.OperationalError as error:
+            if error.sqlite_errorcode & 0xFF != sqlite3.SQLITE_BUSY:
+                raise
+            return False
+        finally:
+            self._connection.query(f"PRAGMA busy_timeout={timeout}")
+        return True
+
+    def _close(self) -> None:
+        """Leave the connection in a transaction only if the application has one."""
+        if self._is_open:
+            self._is_open = False
+            self._connection.query("RELEASE pyraft_trial" if self._is_nested or self._has_begun else "COMMIT")
+
+
+def _writes_to_state(connection: StateConnection, sql: str) -> bool:
+    """Return True if `sql` may write to the database `main`. The statement is only compiled."""
+    # The comment avoids the cache of statements: only compiling asks the authorizer.
+    compile_only = partial(sqlite3.Cursor(connection).executemany, f"{sql}\n-- {next(_COMPILED)}", [])
+    try:
+        return bool(unless_kept(connection, compile_only, lambda *_: True))
+    except sqlite3.ProgrammingError:  # It only reads, or running it raises the same error.
+        return False
+
+
+def _changed_schemas(connection: StateConnection, verb: str, sql: str) -> set[int]:
+    """Return the numbers of the databases whose schema or `user_version` would be changed by `sql`."""
+    if verb not in DEFINING_VERBS and not (verb == "PRAGMA" and "user_version" in sql.lower()):
+        return set()
+    try:
+        program = connection.query(f"EXPLAIN {sql}")
+    except sqlite3.Error:  # The statement itself will raise it.
+        return set()
+    cookies = {(database, value) for _, code, database, _, value, *_ in program if code == "SetCookie"}
+    if verb == "PRAGMA":
+        cookies.discard((_MAIN, connection.number("user_version")))
+    return {database for database, _ in cookies}
+
+
+def _digest(connection: StateConnection, table: str) -> int:
+    """Return a digest of a table's rows that depends neither on their order nor on hidden rowids."""
+    names = [_quoted(name) for (name,) in connection.query("SELECT name FROM pragma_table_info(?, 'main')", table)]
+    # As blobs, texts pass the application's `text_factory` by, and need not be UTF-8.
+    values = (f"typeof({n}) = 'text', CASE typeof({n}) WHEN 'text' THEN CAST({n} AS BLOB) ELSE {n} END" for n in names)
+    with connection.allowing_host_statements():
+        rows = sqlite3.Cursor(connection).execute(f"SELECT {', '.join(values)} FROM main.{_quoted(table)} -- pyraft")
+        return sum(int.from_bytes(blake2b(repr(row).encode(), digest_size=16).digest()) for row in rows)
+
+
+def _quoted(name: str) -> str:
+    return '"' + name.replace('"', '""') + '"'
