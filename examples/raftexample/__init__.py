@@ -5,7 +5,7 @@
     watch:  store.apply ─> history of changes ─> the watches of its prefixes
     expiry: the leader's clock ─> a step in the log ─> store.apply deletes the keys
 
-Start with `store`, the state machine, and `api`, the HTTP API. `node` puts a node together. Single keys and
-transactions take the fast path in `connections`. `chaos` tests real processes under faults: run `raftexample chaos`, or
+Start with `store`, the state machine, and `api`, the HTTP API. `node` puts a node together. The frequent requests
+take the fast path in `connections`. `chaos` tests real processes under faults: run `raftexample chaos`, or
 `make chaos` in a checkout. docs/raftexample.md is the guide.
 """

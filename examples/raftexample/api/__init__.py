@@ -3,7 +3,8 @@
 Its modules:
 
     http_api      HttpApi: routes requests and turns errors into responses
-    keys          one key, pages of keys, client sessions
+    keys          one key, client sessions
+    pages         the keys with a prefix, in order
     conditions    If-Match and If-None-Match
     transactions  conditional reads and writes of several keys, in JSON
     leases        granting, renewing, showing and revoking leases

@@ -25,6 +25,12 @@ FAILED_INSIDE: Final = "a request has failed inside this node, whose log says wh
 
 _VALUE_HEADERS: Final = {**TEXT_HEADERS, "Content-Type": "application/octet-stream"}
 _VALUE_LINES: Final = "".join(f"{name}: {value}\r\n" for name, value in _VALUE_HEADERS.items())
+_JSON_HEADERS: Final = {**TEXT_HEADERS, "Content-Type": "application/json; charset=utf-8"}
+_JSON_LINES: Final = "".join(f"{name}: {value}\r\n" for name, value in _JSON_HEADERS.items())
+_JSON_HEADS: Final = {
+    one.value: f"HTTP/1.1 {one.value} {one.phrase}\r\n{_JSON_LINES}" for one in (HTTPStatus.OK, HTTPStatus.CREATED)
+}
+_ENCODER: Final = json.JSONEncoder(check_circular=False)
 
 
 class KeyAnswer:
@@ -50,6 +56,25 @@ class KeyAnswer:
         if self.body is None:
             return f'HTTP/1.1 204 No Content\r\nETag: "{self.revision}"\r\n'
         return f'HTTP/1.1 200 OK\r\nETag: "{self.revision}"\r\n{_VALUE_LINES}Content-Length: {len(self.body)}\r\n'
+
+
+class JsonAnswer(KeyAnswer):
+    """A lightweight response in JSON, with the status 200 or 201."""
+
+    __slots__ = ()
+
+    def __init__(self, revision: int, body: bytes, status: int = 200) -> None:
+        self.revision = revision
+        self.body = body
+        self.status = status
+
+    def response(self) -> web.Response:
+        """See KeyAnswer."""
+        return web.Response(status=self.status, body=self.body, headers=_JSON_HEADERS)
+
+    def head(self) -> str:
+        """See KeyAnswer."""
+        return f"{_JSON_HEADS[self.status]}Content-Length: {len(self.body or b'')}\r\n"
 
 
 def as_response(answer: KeyAnswer | web.Response) -> web.Response:
@@ -132,9 +157,9 @@ def answer_json(
     answer: Mapping[str, object], status: int = HTTPStatus.OK, headers: Mapping[str, str] | None = None
 ) -> web.Response:
     """Return a response in JSON."""
-    return web.Response(
-        text=json.dumps(answer) + "\n",
-        status=status,
-        content_type="application/json",
-        headers={**TEXT_HEADERS, **(headers or {})},
-    )
+    return web.Response(body=json_line(answer), status=status, headers={**_JSON_HEADERS, **(headers or {})})
+
+
+def json_line(answer: Mapping[str, object]) -> bytes:
+    """Return the body of a response in JSON."""
+    return f"{_ENCODER.encode(answer)}\n".encode()

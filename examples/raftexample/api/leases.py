@@ -6,7 +6,6 @@ import re
 import secrets
 from collections.abc import Mapping
 from functools import partial
-from http import HTTPStatus
 from typing import Final
 
 from aiohttp import web
@@ -17,19 +16,13 @@ from ..json_bytes import from_bytes
 from ..store import Store, formats
 from ..store.commands import results_in
 from ..store.leases import MAX_ID, MAX_TTL, Action, lease_command
-from .answers import TEXT_HEADERS, KeyAnswer, answer_json, bad_request
+from .answers import JsonAnswer, answer_json, bad_request
 from .asked import Asked
 from .conditions import has_conditions
 from .writes import Answer, Write, Writes, client_number, no_lease
 
 FAST_PATH: Final = re.compile(r"/-/leases(?:\?ttl=([0-9]{1,9})|/([0-9]{1,16}))")
 """The targets of a POST that `LeasesApi.begin` serves."""
-
-_HEADERS: Final = {**TEXT_HEADERS, "Content-Type": "application/json; charset=utf-8"}
-_LINES: Final = "".join(f"{name}: {value}\r\n" for name, value in _HEADERS.items())
-_HEADS: Final = {
-    one.value: f"HTTP/1.1 {one.value} {one.phrase}\r\n{_LINES}" for one in (HTTPStatus.OK, HTTPStatus.CREATED)
-}
 
 
 class LeasesApi:
@@ -83,27 +76,16 @@ def _grant(ttl: int | None, headers: Mapping[str, str]) -> Write:
         raise bad_request(f"expected ttl=SECONDS, a whole number from 1 to {MAX_TTL}")
     command = lease_command(Action.GRANT, 1 + secrets.randbelow(MAX_ID), ttl)
     return Write(
-        command, client_number(headers), partial(_LeaseAnswer, status=201), lease_command(Action.GRANT, ttl=ttl)
+        command, client_number(headers), partial(_answer_lease, status=201), lease_command(Action.GRANT, ttl=ttl)
     )
 
 
 def _renewal(id: int) -> Write:
     """Return a renewal. It has no number, since a retry that got the first answer would not renew."""
-    return Write(lease_command(Action.RENEW, id), None, _LeaseAnswer)
+    return Write(lease_command(Action.RENEW, id), None, _answer_lease)
 
 
-class _LeaseAnswer(KeyAnswer):
-    """The response to a grant or a renewal. Like that for a key, it spares the fast path a `web.Response`."""
-
-    __slots__ = ()
-
-    def __init__(self, revision: int, reply: bytes, status: int = 200) -> None:
-        (result,) = results_in(reply)
-        super().__init__(revision, b'{"lease": %d, "ttl": %d}\n' % (result.lease, result.revision))
-        self.status = status
-
-    def response(self) -> web.Response:
-        return web.Response(status=self.status, body=self.body, headers=_HEADERS)
-
-    def head(self) -> str:
-        return f"{_HEADS[self.status]}Content-Length: {len(self.body or b'')}\r\n"
+def _answer_lease(revision: int, reply: bytes, status: int = 200) -> JsonAnswer:
+    """Return the response to a grant or a renewal."""
+    (result,) = results_in(reply)
+    return JsonAnswer(revision, b'{"lease": %d, "ttl": %d}\n' % (result.lease, result.revision), status)
