@@ -135,7 +135,6 @@ def _parser() -> argparse.ArgumentParser:
     add("--profile", action="store_true", help="instead: where the time of our nodes goes, by function")
     add("--interpreted", action="store_true", help="do not compile our nodes, and do not build uvloop")
     add("--installed", type=checkout_path, metavar="SITE_PACKAGES", help="run our nodes on this compiled install")
-    add("--look", action="store_true", help="has no effect: a missed target is only printed")
     add("--output", type=Path, metavar="FOLDER", help="store the run there, even if it is not a complete one")
     add("--draw", action="store_true", help=f"only draw the chart again, from {RESULTS.name}")
     return parser

@@ -350,28 +350,17 @@ class TestTheCommand:
         command.main([])
         assert not results.exists()
 
-    @pytest.mark.parametrize(
-        ("slowness", "arguments"),
-        [(1, []), (20, []), (20, ["--look"])],
-        ids=["kept", "missed", "missed, only a look"],
-    )
-    def test_command_prints_a_missed_target_and_exits_with_0(
-        self,
-        results: Path,
-        monkeypatch: pytest.MonkeyPatch,
-        capsys: pytest.CaptureFixture[str],
-        slowness: int,
-        arguments: list[str],
-    ) -> None:
+    @pytest.mark.parametrize("slowness", [1, 20], ids=["kept", "missed"])
+    def test_command_prints_a_missed_target_and_exits_with_0(self, results, monkeypatch, capsys, slowness):
         self.engines(monkeypatch, slowness)
-        assert command.main(["--quick", *arguments]) == 0
+        assert command.main(["--quick"]) == 0
         assert ("MISSED" in capsys.readouterr().out) == (slowness > 1)
 
     def test_command_exits_with_1_if_the_engines_results_differ(
         self, results: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         self.engines(monkeypatch, 1, digest=2)
-        assert command.main(["--quick", "--look"]) == 1
+        assert command.main(["--quick"]) == 1
 
     def test_missing_engine_fails_the_command_only_if_it_was_requested(self, results, monkeypatch):
         self.engines(monkeypatch, 1, count=1)

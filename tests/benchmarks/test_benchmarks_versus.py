@@ -251,19 +251,18 @@ def test_latency_with_default_snapshot_settings_is_measured_in_one_round_of_180_
     assert lengths == [15, 15, 180, 180, 15, 15, 15, 15]
 
 
-@pytest.mark.parametrize("flags", [[], ["--look"]])
 def test_command_exits_with_0_for_a_missed_speed_target_and_with_1_for_a_failed_measurement(
-    results, checkouts, monkeypatch, capsys, flags
+    results, checkouts, monkeypatch, capsys
 ):
     def fail(*_):
         raise ClusterError("no leader")
 
     monkeypatch.setattr(Side, "build", lambda _: None)
     monkeypatch.setattr(versus, "measure", lambda side, loads, *_: dict.fromkeys(loads, Sample(7)))
-    assert main(["--match", "put 64", *flags]) == 0
+    assert main(["--match", "put 64"]) == 0
     assert "MISSED" in capsys.readouterr().out
     monkeypatch.setattr(versus, "measure", fail)
-    assert main(["--match", "put 64", *flags]) == 1
+    assert main(["--match", "put 64"]) == 1
 
 
 def test_profile_sums_sampled_stacks_into_shares_by_function_and_package():
