@@ -36,7 +36,7 @@ from typing import Final
 from rafttest.storage.as_log_store import batch_for, open_as_log_store
 from rafttest.storage.disk import Change, Tree, write_tree
 from rafttest.storage.laws import BrokenLawError, demand
-from rafttest.storage.life import Life, OpenStore, is_loading, load, module_path, name_of
+from rafttest.storage.life import Life, OpenStore, is_loading, load, module_path, name_of, problem_of_opening
 from rafttest.storage.promises import Promises, show
 from rafttest.storage.recording import FULL, KILL, SYNC, Moment, Recorder, RecordingError, Replay, Size
 from rafttest.storage.written_storage import WrittenStorage
@@ -288,7 +288,7 @@ class _Explorer:
             try:
                 store = self._open_store(directory / _DIRECTORY)
             except Exception as error:
-                demand("opening", promises.may_refuse, f"{type(error).__name__}: {error}")
+                demand("opening", promises.may_refuse, problem_of_opening(error))
                 self.report.refused += 1
                 return
             with closing(store):

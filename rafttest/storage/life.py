@@ -26,6 +26,7 @@ from typing import Any
 
 from pyraft.disk.identity import Identity
 from pyraft.disk.interface import LogStore, Record
+from pyraft.io import StorageExistsError, StorageMissingError
 from rafttest.storage.as_log_store import batch_for, open_as_log_store, tour_for
 from rafttest.storage.model import StoreState, read
 
@@ -141,14 +142,26 @@ def name_of(open_store: Callable[[Path], object]) -> str:
     return f"{sys.modules[module].__file__ if is_script else module}:{name}"
 
 
+def problem_of_opening(error: Exception, *, is_new: bool = False) -> str:
+    """Describe the error of an opener. `is_new` says that its directory did not exist.
+
+    The storage's own advice on `create` is for a node. An opener has to serve both the first start and every restart.
+    """
+    problem = f"{type(error).__name__}: {error}"
+    if isinstance(error, StorageExistsError) or (is_new and isinstance(error, StorageMissingError)):
+        return f"{problem}\nIn an opener for check_crashes, pass create=not path.exists(), with the log file's path."
+    return problem
+
+
 def live(open_store: OpenStore, life: Life, mark: Callable[[Mark], None]) -> None:
     """Open the store and commit `life`'s batches, reporting events to `mark`."""
+    is_new = not Path(life.directory).exists()
     mark(Mark("opening"))
     try:
         store = open_as_log_store(open_store, Path(life.directory))
         state = read(store)
     except Exception as error:
-        mark(Mark("failed", problem=f"{type(error).__name__}: {error}"))
+        mark(Mark("failed", problem=problem_of_opening(error, is_new=is_new)))
         return
     mark(Mark("opened", identity=store.identity, state=state))
     for batch in tour_for(store) if life.plays_tour else _random_batches(store, state, life):
