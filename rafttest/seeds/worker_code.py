@@ -67,11 +67,17 @@ def _start_of_process() -> float:
 
 
 def _changed_at(spec: ModuleSpec, file: str) -> float:
+    path = getattr(spec.loader, "archive", file)
     try:
-        status = os.stat(getattr(spec.loader, "archive", file))
+        status, folder = os.stat(path), os.stat(os.path.dirname(path) or ".")
     except OSError:
         return float("inf")
-    return status.st_mtime if sys.platform == "win32" else status.st_ctime  # A copy can keep the time of modification.
+    if sys.platform == "win32":
+        return status.st_mtime
+    if status.st_nlink > 1 and is_installed(path):
+        # uv links one file into many environments, and each link sets its ctime. One that replaces it marks the folder.
+        return min(status.st_ctime, max(status.st_mtime, folder.st_mtime))
+    return status.st_ctime  # A copy can keep the time of modification.
 
 
 _IMPORTS: Final = _Imports()

@@ -107,6 +107,28 @@ def test_module_that_was_imported_before_the_first_seed_and_edited_since_is_refu
         assert_refused(simulate(tmp_path, address, "sim-host", "--machine=mine:Mine", "--until=1"), "mine")
 
 
+@pytest.mark.posix
+@pytest.mark.parametrize("is_upgrade", [False, True], ids=["another environment", "upgrade"])
+def test_hard_link_from_an_installers_cache_counts_as_a_change_only_if_it_replaces_the_module(tmp_path, is_upgrade):
+    home, old, new = tmp_path / "site-packages", tmp_path / "old.py", tmp_path / "new.py"
+    module = home / "mine" / "__init__.py"
+    module.parent.mkdir(parents=True)
+    old.write_text(MACHINE.format("pass"))
+    new.write_text(MACHINE.format("raise KeyError"))
+    module.hardlink_to(old)
+    command = ("sim-host", "--machine=mine:Mine", "--until=1")
+    with cluster_with_a_worker_in(home) as address:
+        with distributed.Client(address, set_as_default=False) as client:
+            client.submit(exec, "import mine", {}).result()
+        if is_upgrade:
+            module.unlink()
+            module.hardlink_to(new)
+            assert_refused(simulate(home, address, *command), "mine")
+        else:
+            (tmp_path / "elsewhere.py").hardlink_to(old)
+            assert simulate(home, address, *command) == (0, "", 1)
+
+
 @pytest.mark.checkout
 def test_worker_with_another_pyraft_is_refused_by_a_simulator_without_a_class_of_the_user(tmp_path):
     theirs = tmp_path / "theirs"
