@@ -65,7 +65,7 @@ class FileWatch:
         """`error` builds the exception for a path and a problem. `check_others` is called whenever the directory may
         have changed, to check files that are not registered because they come and go.
         """
-        self._directory = directory.absolute()
+        self._directory = str(directory.absolute())
         self._error = error
         self._check_others = check_others
         self._files: dict[str, WatchedFile] = {}
@@ -79,7 +79,7 @@ class FileWatch:
         With `grows_to`, also report the file if it shrinks, unless it keeps at least that size. These checks move the
         file position of `fd`.
         """
-        path = self._directory / name
+        path = Path(self._directory, name)
         found = os.fstat(fd) if fd >= 0 else self._stat(path)
         self._files[name] = WatchedFile.of(path, found, grows_to, fd)
         self._sized = [file for file in self._files.values() if file.grows_to]

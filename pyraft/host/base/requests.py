@@ -121,13 +121,16 @@ class Registration:
         return _HEAD.pack(VERSION, _REGISTRATION) + _PROCESS.pack(self.node, self.nonce, self.keep)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(init=False, slots=True)  # mypyc does not compile a generated `__init__`
 class Batch:
     """The requests of one entry. `low` is the lowest request number whose outcome the session still awaits."""
 
     session: int
     low: int
     items: list[Item]
+
+    def __init__(self, session: int, low: int, items: list[Item]) -> None:
+        self.session, self.low, self.items = session, low, items
 
     def encode(self) -> bytes:
         """Serialize the batch as the data of a log entry."""

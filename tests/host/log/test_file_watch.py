@@ -32,7 +32,7 @@ def test_check_of_an_unchanged_directory_stats_only_the_directory_and_not_its_fi
     with monkeypatch.context() as patch:
         patch.setattr(os, "stat", lambda path: asked.append(path) or stat(path))
         settled.check()
-    assert asked == [tmp_path]
+    assert asked == [str(tmp_path)]
 
 
 def test_check_reports_a_file_truncated_below_its_expected_size(settled: watch.FileWatch, tmp_path: Path) -> None:
