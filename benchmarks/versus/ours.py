@@ -61,7 +61,7 @@ def checkout_path(text: str) -> Path:
 
 def installed_build(site_packages: Path, *, sampled: bool = False) -> Build:
     """Return the build of a compiled install for this version of Python, with the extra `fast`."""
-    return Build(compiled=True, find=lambda: (site_packages, builds.fast()), sampled=sampled)
+    return Build(compiled=True, find=lambda: (site_packages, ROOT, builds.fast()), sampled=sampled)
 
 
 def build_of(checkout: Path, *, interpreted: bool, sampled: bool = False) -> Build:
