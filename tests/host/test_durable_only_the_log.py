@@ -1,7 +1,8 @@
 """Only the log changes a SqliteStateMachine: what it refuses, and the ordinary SQL that must keep working."""
 
+import re
 import sqlite3
-from contextlib import closing, suppress
+from contextlib import closing, nullcontext, suppress
 from types import SimpleNamespace
 
 import pytest
@@ -391,6 +392,96 @@ def test_set_up_connection_that_changes_rows_is_refused_even_if_it_catches_the_e
         assert restarted.column() == ["first"]
 
 
+@pytest.mark.parametrize("between", ["PRAGMA foreign_keys = ON", "SAVEPOINT s", "CREATE TEMP TABLE staged (a)"])
+def test_seed_with_a_statement_between_its_writes_is_captured_and_a_restart_names_the_statement(tmp_path, between):
+    def seeded(*statements):
+        end = "; RELEASE s" if "SAVEPOINT" in between else ""
+        return with_set_up(lambda db: db.executescript(f"{TABLE} {'; '.join(statements)} {end}"))(tmp_path)
+
+    delete, insert = "DELETE FROM orders", "INSERT INTO orders VALUES ('seed')"
+    with closing(seeded(delete, between, insert)) as orders:
+        orders.save(b"1")
+        with closing(orders.capture()) as captured, captured.reading() as connection:
+            assert connection.execute("SELECT item FROM orders").fetchall() == [("seed",)]
+    with pytest.raises(sqlite3.OperationalError, match=f"before the first write: {re.escape(between)}"):
+        seeded(delete, between, insert)
+    with closing(seeded(between, delete, insert)) as orders:
+        assert orders.column() == ["seed"]
+
+
+@pytest.mark.parametrize("key", ["0", "'root'", "CAST(x'ff00' AS TEXT)", "x'ff'", "0.5"])
+@pytest.mark.parametrize(
+    "table",
+    ["(id PRIMARY KEY, role)", "(id TEXT PRIMARY KEY, role)", "(id, role, PRIMARY KEY (role, id)) WITHOUT ROWID"],
+)
+def test_start_reads_only_the_rows_that_a_seed_touches(tmp_path, table, key):
+    steps = []
+
+    def seeded(role):
+        def set_up(connection):
+            connection.set_progress_handler(lambda: steps.append(1), 100)
+            connection.execute(f"CREATE TABLE IF NOT EXISTS users {table}")
+            connection.execute(f"REPLACE INTO users VALUES ({key}, ?)", (role,))
+
+        return with_set_up(set_up)(tmp_path)
+
+    with closing(seeded("admin")) as users:
+        numbers = "WITH n (i) AS (SELECT 1 UNION SELECT i + 1 FROM n LIMIT 5000)"
+        assert users.run(f"{numbers} INSERT INTO users SELECT i, 'user' FROM n") == ""
+        users.save(b"1")
+    steps.clear()
+    with closing(seeded("admin")) as users:
+        assert len(steps) < 50  # less than one step for each row
+        assert users.column("SELECT name FROM sqlite_temp_master WHERE type = 'trigger'") == []
+    with pytest.raises(sqlite3.OperationalError, match="changes the rows of users"):
+        seeded("guest")
+
+
+@pytest.mark.parametrize("last", [20_000, 20_001])
+def test_seed_of_many_rows_is_compared_to_its_last_row(tmp_path, last):
+    def seeded(rows):
+        seed = "REPLACE INTO orders VALUES (?)"
+        return with_set_up(lambda db: db.execute(TABLE).executemany(seed, zip(range(rows))))(tmp_path)
+
+    with closing(seeded(20_000)) as orders:
+        orders.save(b"1")
+    with nullcontext() if last == 20_000 else pytest.raises(sqlite3.OperationalError, match="rows of orders"):
+        seeded(last).close()
+
+
+@pytest.mark.parametrize(
+    ("table", "setting"),
+    [
+        ("fts5(word, content='', columnsize=0)", "(words, rank) VALUES ('automerge', 8)"),
+        ("fts4(word, content='')", "(words) VALUES ('automerge=8')"),
+    ],
+)
+def test_full_text_table_without_content_may_be_configured_but_not_filled(tmp_path, table, setting):
+    def inserting(values):
+        script = f"CREATE VIRTUAL TABLE IF NOT EXISTS words USING {table}; INSERT INTO words {values}"
+        return with_set_up(lambda connection: connection.executescript(script))(tmp_path)
+
+    for _ in range(2):
+        with closing(inserting(setting)) as words:
+            words.save(b"1")
+    with pytest.raises(sqlite3.OperationalError, match="changes the rows of words"):
+        inserting("(rowid, word) VALUES (1, 'tea')")
+
+
+def test_seed_may_write_while_it_reads_under_its_own_authorizer(orders, tmp_path):
+    def set_up(connection):
+        connection.set_authorizer(lambda action, *_: sqlite3.SQLITE_DENY * (action == sqlite3.SQLITE_FUNCTION))
+        for row in connection.execute("SELECT item FROM orders WHERE EXISTS (SELECT 1 FROM orders AS o WHERE o.rowid)"):
+            connection.execute("UPDATE orders SET item = ?1 WHERE item = ?1", row)
+            seen.append(row)
+
+    seen = []
+    orders.run("INSERT INTO orders VALUES ('second'), ('third')")
+    orders.save(b"1")
+    with_set_up(set_up)(killed(tmp_path / "state", tmp_path / "killed")).close()
+    assert sorted(seen) == [("first",), ("second",), ("third",)]
+
+
 @pytest.mark.parametrize("first", ["", "INSERT OR IGNORE INTO orders VALUES ('first');"])
 def test_write_that_set_up_connection_rolls_back_is_no_part_of_its_migration(orders, tmp_path, first):
     script = f"{first} BEGIN; DELETE FROM orders; ROLLBACK; INSERT INTO orders VALUES ('new'); PRAGMA user_version = 1"
@@ -479,6 +570,7 @@ def test_migration_in_set_up_connection_may_begin_with_rows(orders, tmp_path, sc
     orders.save(b"1")
     with closing(Migrated(killed(tmp_path / "state", tmp_path / "killed"))) as migrated:
         assert migrated.column() == expected
+        assert migrated.column("SELECT name FROM sqlite_temp_master WHERE type = 'trigger'") == []
 
 
 def test_schema_may_move_the_rows_of_a_table_that_it_drops(orders, tmp_path):

@@ -16,14 +16,14 @@ from __future__ import annotations
 import re
 import sqlite3
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
-from hashlib import blake2b
 from itertools import count
 from typing import Any, Final
 
 from pyraft.host.machines.sqlite_connection import WRITING_VERBS, StateConnection, only_reads
-from pyraft.host.machines.sqlite_row_guard import RowGuard
 from pyraft.host.machines.sqlite_schema import DEFINING_VERBS, is_saved, unless_kept
+from pyraft.host.machines.sqlite_touched_rows import TouchedRows
 
 _READING_PRAGMA: Final = re.compile(r"\bPRAGMA\s+(?:\w+\.)?\w+_(?:version|x?info|list|check)\b", re.IGNORECASE)
 _MAIN: Final = 0
@@ -33,6 +33,7 @@ _REFUSED: Final = (
     "change as a request, or put a new state's first rows into `schema`. If it is a migration, raise "
     "PRAGMA user_version before its writes"
 )
+_INTERRUPTED: Final = ". If later writes would restore the rows, move this statement before the first write: {}"
 
 
 def run_set_up(
@@ -60,8 +61,9 @@ class _Trial:
         self._connection = connection
         self._is_capture = is_capture
         self._is_open = False
-        self._tables: set[str] = set()
-        """The tables that the open trial may have changed."""
+        self._touched = TouchedRows(connection)
+        self._skips_writes = False
+        """True if a capture has undone a change of rows, on which later writes may build."""
         self._changes_before = 0
         self._is_nested = False
         """True if the trial has begun in a transaction of the application, which is still open."""
@@ -79,13 +81,14 @@ class _Trial:
             return
         changed = _changed_schemas(connection, verb, sql)
         if _MAIN in changed:
+            self._touched.drop_triggers()
             statement()
             self._close()
             connection.set_up = None
             return
         is_reading = _READING_PRAGMA.search(sql) if verb == "PRAGMA" else not verb or only_reads(verb, sql)
         if changed or not (is_reading or verb in DEFINING_VERBS):
-            self.undo()
+            self.undo(before=sql)
         statement()
 
     def take_control(self, verb: str) -> bool:
@@ -99,22 +102,34 @@ class _Trial:
         if verb == "BEGIN":
             self._connection.query("SAVEPOINT pyraft_begun")
         elif verb == "ROLLBACK" and self._has_begun:
+            self._connection.finish_cursors()
             self._connection.query("ROLLBACK TO pyraft_begun")
         self._is_nested, self._has_begun = False, verb == "BEGIN"
         return True
 
-    def undo(self) -> None:
-        """Undo the open trial, if there is one. Raises `sqlite3.OperationalError` if it has left other rows."""
+    def touch(self, number: int, *key: object) -> None:
+        """Note a row that the trial has written to."""
+        self._touched.note(number, *key)
+
+    def undo(self, before: str = "") -> None:
+        """Undo the open trial, if there is one. Raises `sqlite3.OperationalError` if it has left other rows.
+
+        `before` is the statement that ends the trial; empty at the end of the call.
+        """
         self._check()
         if self._is_open:
             connection = self._connection
-            has_written = not self._is_capture and connection.total_changes != self._changes_before
-            after = {table: _digest(connection, table) for table in sorted(self._tables) if has_written}
+            is_compared = connection.total_changes != self._changes_before and (before or not self._is_capture)
+            after = self._touched.digests() if is_compared else {}
             connection.finish_cursors()
             connection.query("ROLLBACK TO pyraft_trial")
             self._close()
-            if changed := [table for table, digest in after.items() if digest != _digest(connection, table)]:
-                self._refusal = _REFUSED.format(", ".join(changed))
+            restored = self._touched.digests() if is_compared else {}
+            changed = ", ".join(sorted(table for table in after if after[table] != restored[table]))
+            if changed and self._is_capture:
+                self._skips_writes = True
+            elif changed:
+                self._refusal = _REFUSED.format(changed) + (before and _INTERRUPTED.format(before.strip()))
                 self._check()
 
     def _check(self) -> None:
@@ -124,21 +139,18 @@ class _Trial:
 
     def _write(self, execute: Any, sql: str, *parameters: object) -> None:
         connection = self._connection
-        if not _writes_to_state(connection, sql):
-            self.undo()  # The rows of a TEMP table must outlast the trial.
+        if not (tables := _written_tables(connection, sql)):
+            self.undo(before=sql)  # The rows of a TEMP table must outlast the trial.
             execute(sql, *parameters)
             return
         if not self._is_open:
             self._open()
-        if self._is_capture and not self._lock():
+        if self._is_capture and (self._skips_writes or not self._lock()):
             sqlite3.Cursor.executemany(execute.__self__, "DELETE FROM pyraft_saved", [])  # sets `rowcount` to 0
             return
-        with connection.asking(RowGuard(connection.query, self._note, allows_savepoints=True)):
-            execute(sql, *parameters)
-
-    def _note(self, table: str, is_in_trigger: bool) -> bool:
-        self._tables.add(table)
-        return False
+        for table in tables:
+            self._touched.follow(table)
+        unless_kept(connection, partial(execute, sql, *parameters), lambda *_: False)  # hides the triggers' actions
 
     def _open(self) -> None:
         connection = self._connection
@@ -146,7 +158,7 @@ class _Trial:
         if not self._is_nested:
             connection.query("BEGIN")
         connection.query("SAVEPOINT pyraft_trial")
-        self._is_open, self._tables, self._changes_before = True, set(), connection.total_changes
+        self._is_open, self._touched, self._changes_before = True, TouchedRows(connection), connection.total_changes
 
     def _lock(self) -> bool:
         """Take the write lock; return False at once if the state has it for unsaved requests."""
@@ -169,14 +181,19 @@ class _Trial:
             self._connection.query("RELEASE pyraft_trial" if self._is_nested or self._has_begun else "COMMIT")
 
 
-def _writes_to_state(connection: StateConnection, sql: str) -> bool:
-    """Return True if `sql` may write to the database `main`. The statement is only compiled."""
+def _written_tables(connection: StateConnection, sql: str) -> list[str]:
+    """Return the tables of the database `main` that `sql` may write to. The statement is only compiled."""
+    tables: set[str] = set()
+
+    def note(table: str, is_in_trigger: bool) -> bool:
+        tables.add(table)
+        return False
+
     # The comment avoids the cache of statements: only compiling asks the authorizer.
     compile_only = partial(sqlite3.Cursor(connection).executemany, f"{sql}\n-- {next(_COMPILED)}", [])
-    try:
-        return bool(unless_kept(connection, compile_only, lambda *_: True))
-    except sqlite3.ProgrammingError:  # It only reads, or running it raises the same error.
-        return False
+    with suppress(sqlite3.ProgrammingError):  # It only reads, or running it raises the same error.
+        unless_kept(connection, compile_only, note)
+    return sorted(tables)
 
 
 def _changed_schemas(connection: StateConnection, verb: str, sql: str) -> set[int]:
@@ -191,17 +208,3 @@ def _changed_schemas(connection: StateConnection, verb: str, sql: str) -> set[in
     if verb == "PRAGMA":
         cookies.discard((_MAIN, connection.number("user_version")))
     return {database for database, _ in cookies}
-
-
-def _digest(connection: StateConnection, table: str) -> int:
-    """Return a digest of a table's rows that depends neither on their order nor on hidden rowids."""
-    names = [_quoted(name) for (name,) in connection.query("SELECT name FROM pragma_table_info(?, 'main')", table)]
-    # As blobs, texts pass the application's `text_factory` by, and need not be UTF-8.
-    values = (f"typeof({n}) = 'text', CASE typeof({n}) WHEN 'text' THEN CAST({n} AS BLOB) ELSE {n} END" for n in names)
-    with connection.allowing_host_statements():
-        rows = sqlite3.Cursor(connection).execute(f"SELECT {', '.join(values)} FROM main.{_quoted(table)} -- pyraft")
-        return sum(int.from_bytes(blake2b(repr(row).encode(), digest_size=16).digest()) for row in rows)
-
-
-def _quoted(name: str) -> str:
-    return '"' + name.replace('"', '""') + '"'
