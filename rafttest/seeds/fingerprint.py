@@ -108,6 +108,11 @@ def is_installed(file: str) -> bool:
     return not _INSTALLED.isdisjoint(Path(file).parts)
 
 
+def site_packages_of(file: str) -> Path | None:
+    """Return the folder into which `file` is installed, or None."""
+    return next((folder for folder in Path(file).parents if folder.name in _INSTALLED), None)
+
+
 def hash_of(spec: ModuleSpec, file: str) -> str:
     """Return the hash of a module's file."""
     return hashlib.blake2b(_read(spec, file), digest_size=8).hexdigest()

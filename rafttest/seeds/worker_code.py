@@ -15,10 +15,12 @@ import threading
 import time
 import zlib
 from collections.abc import Callable
+from functools import cache
 from importlib.machinery import ModuleSpec
+from pathlib import Path
 from typing import Final
 
-from rafttest.seeds.fingerprint import Code, hash_of, imported_modules, is_installed, portable_file
+from rafttest.seeds.fingerprint import Code, hash_of, imported_modules, is_installed, portable_file, site_packages_of
 
 _UNKNOWN: Final = "unknown"
 """Stands for the hash of a file that may have changed since its import."""
@@ -44,12 +46,12 @@ class _Imports:
         with self._lock:
             if self._looked_at is None:
                 self._looked_at = _start_of_process()
-            now, count = time.time(), len(self._seen)
+            now, count, installed_at = time.time(), len(self._seen), cache(_last_install)
             for name, spec in imported_modules(self._seen):
                 self._seen.add(name)
                 if (file := portable_file(name, spec)) is not None:
                     found = hash_of(spec, file)
-                    is_known = _changed_at(spec, file) <= self._looked_at
+                    is_known = _changed_at(spec, file, installed_at) <= self._looked_at
                     self._hashes[name] = (found if is_known else _UNKNOWN, is_installed(file))
             self._looked_at = now
             if len(self._seen) != count:
@@ -66,7 +68,7 @@ def _start_of_process() -> float:
     return start
 
 
-def _changed_at(spec: ModuleSpec, file: str) -> float:
+def _changed_at(spec: ModuleSpec, file: str, installed_at: Callable[[Path], float]) -> float:
     path = getattr(spec.loader, "archive", file)
     try:
         status, folder = os.stat(path), os.stat(os.path.dirname(path) or ".")
@@ -74,10 +76,18 @@ def _changed_at(spec: ModuleSpec, file: str) -> float:
         return float("inf")
     if sys.platform == "win32":
         return status.st_mtime
-    if status.st_nlink > 1 and is_installed(path):
-        # uv links one file into many environments, and each link sets its ctime. One that replaces it marks the folder.
-        return min(status.st_ctime, max(status.st_mtime, folder.st_mtime))
+    if status.st_nlink > 1 and (environment := site_packages_of(path)):
+        # uv links one file into many environments, and each link sets its ctime. An install that replaces the file
+        # marks its folder, as does a new __pycache__, and it also writes a distribution's metadata.
+        return min(status.st_ctime, max(status.st_mtime, min(folder.st_mtime, installed_at(environment))))
     return status.st_ctime  # A copy can keep the time of modification.
+
+
+def _last_install(environment: Path) -> float:
+    try:
+        return max((one.stat().st_ctime for one in environment.glob("*.dist-info")), default=float("inf"))
+    except OSError:  # An install is under way.
+        return float("inf")
 
 
 _IMPORTS: Final = _Imports()

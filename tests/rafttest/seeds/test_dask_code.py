@@ -116,6 +116,7 @@ def test_hard_link_from_an_installers_cache_counts_as_a_change_only_if_it_replac
     old.write_text(MACHINE.format("pass"))
     new.write_text(MACHINE.format("raise KeyError"))
     module.hardlink_to(old)
+    (home / "mine-1.dist-info").mkdir()
     command = ("sim-host", "--machine=mine:Mine", "--until=1")
     with cluster_with_a_worker_in(home) as address:
         with distributed.Client(address, set_as_default=False) as client:
@@ -123,9 +124,11 @@ def test_hard_link_from_an_installers_cache_counts_as_a_change_only_if_it_replac
         if is_upgrade:
             module.unlink()
             module.hardlink_to(new)
+            (home / "mine-1.dist-info").rename(home / "mine-2.dist-info")
             assert_refused(simulate(home, address, *command), "mine")
         else:
             (tmp_path / "elsewhere.py").hardlink_to(old)
+            os.utime(module.parent)  # as when the first import makes __pycache__
             assert simulate(home, address, *command) == (0, "", 1)
 
 
