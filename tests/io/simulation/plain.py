@@ -167,7 +167,7 @@ class Plain:
             for entry in ready.committed_entries:
                 is_change = entry.type is not EntryType.EntryNormal
                 self._apply(entry, self.node.apply_conf_change(decode_change(entry)) if is_change else None)
-            self.reads.serve(ready.read_states, self.state)
+            self.reads.answer(ready.read_states, self.state)
             await self._between_steps()
             self.node.advance()
             self._after("advancing")

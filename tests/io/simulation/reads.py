@@ -17,7 +17,6 @@ class Reads:
         self.waiting: set[int] = set()
         """The tags of the reads that have begun here, and were not answered yet."""
         self.last_answered = 0
-        self._confirmed: list[ReadState] = []
         self._world = world
         self._id = id
 
@@ -27,15 +26,8 @@ class Reads:
         self._world.checker.began_read(tag)
         return b"%d" % tag
 
-    def serve(self, confirmed: Iterable[ReadState], state: State) -> None:
-        """Take the `read_states` of a Ready, and answer all reads whose index `state` has reached."""
-        reads = [*self._confirmed, *confirmed]
-        self._confirmed = [read for read in reads if read.index > state.index]
-        if self._confirmed:
-            self._world.count("reads that wait for entries")
-        self.answer([read for read in reads if read.index <= state.index], state)
-
     def answer(self, reads: Iterable[ReadState], state: State) -> None:
+        """Answer at once: the core must hand out a read only when `state` has reached its index."""
         for read in reads:
             tag = int(read.context)
             if tag in self.waiting:  # otherwise an earlier process has asked
