@@ -45,6 +45,7 @@ class BlockingCounter:
     """Counts requests, and blocks its node's event loop meanwhile."""
 
     captures_in_thread = True
+    encodes_while_applying = True
     costs = FREE
     applied = 0
     lines = ()  # `Hosts.read` returns them.
@@ -74,6 +75,10 @@ class BlockingCounter:
 
     def install(self, data):
         self.applied = int(data)
+
+
+class PausingCounter(BlockingCounter):
+    encodes_while_applying = False
 
 
 class AwaitingCounter(BlockingCounter):
@@ -272,6 +277,12 @@ WORKLOADS = {
     "join under load, long capture and encoding": (
         Workload(Costs(request=0.1, capture=20, encoding=20), 6.5, seconds=180, adds_member=True),
         Outcome(0, 0, 26, 43),
+    ),
+    "join under load, long capture and encoding that pauses the group": (
+        Workload(
+            Costs(request=0.1, capture=20, encoding=20), 6.5, machine=PausingCounter, seconds=180, adds_member=True
+        ),
+        Outcome(0, 0, 58, 43),
     ),
     "join, long encoding, any leader slow": (
         Workload(Costs(request_as_leader=0.1, encoding=40), 15, seconds=120, adds_member=True),
