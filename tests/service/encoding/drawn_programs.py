@@ -2,6 +2,7 @@
 
 import dataclasses
 import sys
+from datetime import datetime
 from decimal import Decimal
 from itertools import count
 from types import ModuleType
@@ -201,9 +202,14 @@ def load(text):
     return module
 
 
-def is_same(one, other):
-    """Return True if no command could tell the two apart, but by the type of a whole number or by a time zone."""
+def is_same(one, other, is_exact=False):
+    """Return True if no command could tell the two apart, but by the type of a whole number or by a time zone.
+
+    With `is_exact`, as for a snapshot, neither may a time zone change, nor a whole number become a Decimal.
+    """
     numbers = (int, float, Decimal)
+    if is_exact and type(other) is Decimal and type(one) is not Decimal:
+        return False
     if type(one) in numbers and type(other) in numbers:
         if one != one or other != other:  # noqa: PLR0124
             return one != one and other != other  # noqa: PLR0124
@@ -211,10 +217,12 @@ def is_same(one, other):
     if type(one) is not type(other):
         return False
     if isinstance(one, dict):
-        return is_same([*one.items()], [*other.items()])
+        return is_same([*one.items()], [*other.items()], is_exact)
     if isinstance(one, list | tuple):
-        return len(one) == len(other) and all(map(is_same, one, other))
+        return len(one) == len(other) and all(is_same(*pair, is_exact) for pair in zip(one, other, strict=True))
     if isinstance(one, msgspec.Struct) or dataclasses.is_dataclass(one) or attrs.has(type(one)):
         names = ("what", "seats", "left", "reason", "memo", "count", "kept")
-        return all(is_same(getattr(one, name, None), getattr(other, name, None)) for name in names)
+        return all(is_same(getattr(one, name, None), getattr(other, name, None), is_exact) for name in names)
+    if is_exact and isinstance(one, datetime) and one.utcoffset() != other.utcoffset():
+        return False
     return one == other

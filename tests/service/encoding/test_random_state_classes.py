@@ -74,10 +74,10 @@ def test_a_snapshot_is_made_exactly_if_the_state_survives_a_round_trip(text):
     module, machine = started(text)
     call(machine, module.Desk.store)
     live = machine.states[""]
-    if is_same(live, after_the_trip(live, module.Desk)):
+    if is_same(live, after_the_trip(live, module.Desk), is_exact=True):
         copy = Machine(machine.schema)
         copy.install(machine.capture()())
-        assert is_same(copy.states[""], live)
+        assert is_same(copy.states[""], live, is_exact=True)
         assert (copy.digest(), copy.digest(is_whole=True)) == (machine.digest(), machine.digest(is_whole=True))
         assert not machine.snapshot_problem
     else:
