@@ -330,8 +330,9 @@ def test_storage_error_while_stepping_a_message_fails_the_node() -> None:
     assert loop.run() is False
 
 
-def test_a_read_waits_until_its_index_is_applied() -> None:
-    lone = Lone(App())
+@pytest.mark.parametrize("guard_loop", [True, False])
+def test_a_read_waits_until_its_index_is_applied(guard_loop: bool) -> None:
+    lone = Lone(App(), guard_loop=guard_loop)
     lone.append(b"a")
     lone.loop.run()
     lone.node.read_index(b"early")
@@ -344,11 +345,12 @@ def test_a_read_waits_until_its_index_is_applied() -> None:
     assert lone.app.reads == [(b"early", 1)]
 
 
-def test_read_waiting_for_a_snapshot_is_answered_once_the_snapshot_is_durable() -> None:
+@pytest.mark.parametrize("guard_loop", [True, False])
+def test_read_waiting_for_a_snapshot_is_answered_once_the_snapshot_is_durable(guard_loop: bool) -> None:
     """A follower's read waits for an index that a snapshot covers. It must be answered as soon as the snapshot is
     written, because the next Ready may come much later.
     """
-    lone = Lone(DurableApp(), is_async=True)
+    lone = Lone(DurableApp(), is_async=True, guard_loop=guard_loop)
     lone.append()
     lone.loop.run()
     lone.node.read_index(b"read")
