@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from importlib.resources import files
 from typing import Final
 
 from benchmarks.builds import ROOT
@@ -15,7 +16,7 @@ _COMMANDS: Final = {
     "raftexample ctl --help": ("pyraft.examples.raftexample", "ctl", "--help"),
     "rafttest --help": ("rafttest", "--help"),
     "rafttest sim-loop --help": ("rafttest", "sim-loop", "--help"),
-    "rafttest replay of one trace": ("rafttest", "replay", ROOT / "rafttest" / "trace" / "election.txt"),
+    "rafttest replay of one trace": ("rafttest", "replay", files("rafttest.trace") / "election.txt"),
     "rafttest replay tests/traces": ("rafttest", "replay", ROOT / "tests" / "traces"),
 }
 
