@@ -188,6 +188,47 @@ async def test_cancelling_a_proposed_write_leaves_the_results_of_the_others_in_p
     assert await kept == 1
 
 
+@pytest.mark.parametrize("case", [1, 256, 257, 1000])
+@in_virtual_time
+async def test_callers_that_write_again_when_answered_share_one_entry_again(nodes, case):
+    async def write_twice(number):
+        return [await nodes[2].requests.write([turn, number]) for turn in range(2)]
+
+    await nodes.found(3)
+    assert await asyncio.gather(*map(write_twice, range(case))) == [[n, case + n] for n in range(case)]
+    assert nodes[2].entries == [[[turn, number] for number in range(case)] for turn in range(2)]
+
+
+@pytest.mark.parametrize("case", [2**20, 500], ids=["one entry", "many entries"])
+@in_virtual_time
+async def test_many_writes_are_answered_in_their_order_although_the_node_stops_meanwhile(nodes, case):
+    await nodes.found(1, config={"max_entry_size": case})
+    answered = []
+    calls = [nodes[1].requests.submit(number) for number in range(2000)]
+    for call in calls:
+        call.add_done_callback(answered.append)
+    await calls[0]
+    assert calls[-2].cancel()
+    await nodes.stop(1)
+    await asyncio.wait(calls)
+    answered.remove(calls[-2])
+    assert [call.result() for call in answered] == [*range(1998), 1999]
+
+
+@in_virtual_time
+async def test_many_writes_wait_for_few_turns_of_a_slow_loop(nodes):
+    await nodes.found(1)
+    loop, turns = asyncio.get_running_loop(), 0
+    calls = [nodes[1].requests.submit(number) for number in range(5000)]
+    await calls[0]
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(loop, "time", lambda: nodes.now() + 0.05 * turns)
+        while not calls[-1].done():
+            turns += 1
+            await asyncio.sleep(0)
+    assert 1 <= turns <= 2
+
+
 @in_virtual_time
 async def test_repeatable_write_whose_result_is_in_a_snapshot_is_proposed_again(nodes):
     class Deaf:
