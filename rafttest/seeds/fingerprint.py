@@ -105,7 +105,7 @@ def portable_file(name: str, spec: ModuleSpec) -> str | None:
 
 def is_installed(file: str) -> bool:
     """Return True if `file` belongs to an installed distribution."""
-    return not _INSTALLED.isdisjoint(Path(file).parts)
+    return site_packages_of(file) is not None
 
 
 def site_packages_of(file: str) -> Path | None:

@@ -6,6 +6,7 @@ older than the look before, at which the module was not imported yet.
 
 from __future__ import annotations
 
+import csv
 import importlib
 import json
 import os
@@ -14,9 +15,12 @@ import sys
 import threading
 import time
 import zlib
+from base64 import urlsafe_b64encode
 from collections.abc import Callable
 from functools import cache
+from hashlib import sha256
 from importlib.machinery import ModuleSpec
+from math import inf
 from pathlib import Path
 from typing import Final
 
@@ -24,6 +28,9 @@ from rafttest.seeds.fingerprint import Code, hash_of, imported_modules, is_insta
 
 _UNKNOWN: Final = "unknown"
 """Stands for the hash of a file that may have changed since its import."""
+
+_Installed = dict[tuple[str, ...], float]
+"""When the files of an environment were installed, by their paths and hashes as a distribution's RECORD has them."""
 _ATTRIBUTE: Final = "rafttest_imports"
 """Where an exception of a seed carries the report."""
 _NAMED_MODULES: Final = 3
@@ -46,12 +53,12 @@ class _Imports:
         with self._lock:
             if self._looked_at is None:
                 self._looked_at = _start_of_process()
-            now, count, installed_at = time.time(), len(self._seen), cache(_last_install)
+            now, count, installed = time.time(), len(self._seen), cache(_read_records)
             for name, spec in imported_modules(self._seen):
                 self._seen.add(name)
                 if (file := portable_file(name, spec)) is not None:
                     found = hash_of(spec, file)
-                    is_known = _changed_at(spec, file, installed_at) <= self._looked_at
+                    is_known = _is_older(spec, file, self._looked_at, installed)
                     self._hashes[name] = (found if is_known else _UNKNOWN, is_installed(file))
             self._looked_at = now
             if len(self._seen) != count:
@@ -68,26 +75,32 @@ def _start_of_process() -> float:
     return start
 
 
-def _changed_at(spec: ModuleSpec, file: str, installed_at: Callable[[Path], float]) -> float:
-    path = getattr(spec.loader, "archive", file)
+def _is_older(spec: ModuleSpec, file: str, moment: float, installed: Callable[[Path], _Installed]) -> bool:
+    path = Path(getattr(spec.loader, "archive", file))
     try:
-        status, folder = os.stat(path), os.stat(os.path.dirname(path) or ".")
-    except OSError:
-        return float("inf")
-    if sys.platform == "win32":
-        return status.st_mtime
-    if status.st_nlink > 1 and (environment := site_packages_of(path)):
-        # uv links one file into many environments, and each link sets its ctime. An install that replaces the file
-        # marks its folder, as does a new __pycache__, and it also writes a distribution's metadata.
-        return min(status.st_ctime, max(status.st_mtime, min(folder.st_mtime, installed_at(environment))))
-    return status.st_ctime  # A copy can keep the time of modification.
+        status = path.stat()
+        # A copy can keep the time of modification, but Windows has no other.
+        if (status.st_mtime if sys.platform == "win32" else status.st_ctime) <= moment:
+            return True
+        # uv links one file into many environments, and each link sets its ctime.
+        if status.st_nlink == 1 or status.st_mtime > moment or not (environment := site_packages_of(str(path))):
+            return False
+        if path.parent.stat().st_mtime <= moment:  # A replacement would have marked the folder.
+            return True
+        # A new __pycache__ marks it too, so ask the installer's records.
+        digest = urlsafe_b64encode(sha256(path.read_bytes()).digest()).rstrip(b"=").decode()
+        return installed(environment).get((path.relative_to(environment).as_posix(), f"sha256={digest}"), inf) <= moment
+    except OSError:  # It is gone, or an install is under way.
+        return False
 
 
-def _last_install(environment: Path) -> float:
-    try:
-        return max((one.stat().st_ctime for one in environment.glob("*.dist-info")), default=float("inf"))
-    except OSError:  # An install is under way.
-        return float("inf")
+def _read_records(environment: Path) -> _Installed:
+    installed = {}
+    for record in environment.glob("*.dist-info/RECORD"):
+        installed_at = record.parent.stat().st_ctime
+        for row in csv.reader(record.read_text(encoding="utf-8", errors="replace").splitlines()):
+            installed[tuple(row[:2])] = installed_at
+    return installed
 
 
 _IMPORTS: Final = _Imports()

@@ -1,5 +1,7 @@
 """A Dask worker runs the code that the command has, or the command refuses and stores nothing."""
 
+import base64
+import hashlib
 import os
 import shutil
 import subprocess
@@ -108,28 +110,37 @@ def test_module_that_was_imported_before_the_first_seed_and_edited_since_is_refu
 
 
 @pytest.mark.posix
-@pytest.mark.parametrize("is_upgrade", [False, True], ids=["another environment", "upgrade"])
-def test_hard_link_from_an_installers_cache_counts_as_a_change_only_if_it_replaces_the_module(tmp_path, is_upgrade):
+@pytest.mark.parametrize("event", ["another environment", "upgrade", "replacement by hand", "unreadable record"])
+def test_hard_link_from_an_installers_cache_counts_as_a_change_only_if_it_replaces_the_module(tmp_path, event):
+    def record(version):
+        digest = base64.urlsafe_b64encode(hashlib.sha256(module.read_bytes()).digest()).rstrip(b"=").decode()
+        (home / f"mine-{version}.dist-info").mkdir()
+        (home / f"mine-{version}.dist-info" / "RECORD").write_text(f"mine/__init__.py,sha256={digest},1\n\n")
+
     home, old, new = tmp_path / "site-packages", tmp_path / "old.py", tmp_path / "new.py"
     module = home / "mine" / "__init__.py"
     module.parent.mkdir(parents=True)
     old.write_text(MACHINE.format("pass"))
     new.write_text(MACHINE.format("raise KeyError"))
     module.hardlink_to(old)
-    (home / "mine-1.dist-info").mkdir()
+    record(1)
     command = ("sim-host", "--machine=mine:Mine", "--until=1")
     with cluster_with_a_worker_in(home) as address:
         with distributed.Client(address, set_as_default=False) as client:
             client.submit(exec, "import mine", {}).result()
-        if is_upgrade:
-            module.unlink()
-            module.hardlink_to(new)
-            (home / "mine-1.dist-info").rename(home / "mine-2.dist-info")
-            assert_refused(simulate(home, address, *command), "mine")
-        else:
+        if event == "another environment":
             (tmp_path / "elsewhere.py").hardlink_to(old)
             os.utime(module.parent)  # as when the first import makes __pycache__
             assert simulate(home, address, *command) == (0, "", 1)
+            return
+        module.unlink()
+        module.hardlink_to(new)
+        if event == "upgrade":
+            shutil.rmtree(home / "mine-1.dist-info")
+            record(2)
+        elif event == "unreadable record":
+            (home / "other-1.dist-info" / "RECORD").mkdir(parents=True)
+        assert_refused(simulate(home, address, *command), "mine")
 
 
 @pytest.mark.checkout
