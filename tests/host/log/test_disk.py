@@ -4,12 +4,10 @@ import asyncio
 import errno
 import sqlite3
 from collections.abc import Iterator, Sequence
-from concurrent.futures import Executor, Future
 from contextlib import closing, nullcontext
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 import pytest
 from disk_setup import (
@@ -285,29 +283,6 @@ def test_the_event_loop_keeps_running_during_a_large_write(tmp_path: Path) -> No
         return turns
 
     assert complete(run()) > 5
-
-
-class Inline(Executor):
-    """Does everything at once, in the thread that asks."""
-
-    jobs = 0
-
-    def submit(self, work: Any, /, *args: Any, **kwargs: Any) -> Future[Any]:
-        self.jobs += 1
-        done: Future[Any] = Future()
-        done.set_result(work(*args, **kwargs))
-        return done
-
-
-def test_log_writer_runs_its_writes_on_a_custom_executor(place: Place) -> None:
-    async def run() -> None:
-        log = LogWriter(place.open(), executor := Inline())
-        await log.write(group(1), Write(1, entries(1, 3)))
-        assert executor.jobs > 0
-        await log.close()
-
-    complete(run())
-    assert reopened(place)[1][1] == 3
 
 
 def test_a_snapshot_keeps_the_entries_that_it_covers_until_they_are_compacted(place: Place) -> None:

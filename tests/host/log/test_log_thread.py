@@ -7,6 +7,7 @@ import gc
 import subprocess
 import sys
 import threading
+from contextvars import ContextVar
 
 import pytest
 
@@ -27,6 +28,22 @@ def test_log_thread_runs_jobs_in_order_even_after_one_raises_or_is_cancelled():
         thread.shutdown()
         with pytest.raises(RuntimeError, match="has ended"):
             thread.submit(int)
+
+    asyncio.run(scenario())
+
+
+def test_call_passes_each_outcome_to_the_loop_in_the_callers_context_before_and_after_the_thread_has_started():
+    async def scenario():
+        thread, loop, outcomes, caller = LogThread(), asyncio.get_running_loop(), asyncio.Queue(), ContextVar("caller")
+
+        def then(result, error):
+            outcomes.put_nowait((result, type(error), caller.get(None), asyncio.get_running_loop()))
+
+        for work, outcome in [(int, (0, type(None))), (lambda: 1 // 0, (None, ZeroDivisionError))] * 2:
+            caller.set(work)
+            thread.call(loop, work, then)
+            assert await outcomes.get() == (*outcome, work, loop)
+        thread.shutdown()
 
     asyncio.run(scenario())
 
