@@ -226,6 +226,43 @@ def test_the_space_of_a_destroyed_group_is_given_back_at_once(cycles: Cycles) ->
     assert cycles.size() < 600_000
 
 
+def test_small_appends_share_a_look_at_the_space_but_a_compaction_or_low_space_gets_one_at_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    looks, make_space = [], store.SegmentLog._make_space
+    monkeypatch.setattr(store.SegmentLog, "_make_space", lambda log: looks.append(log) or make_space(log))
+
+    def looks_after(*writes: Write) -> int:
+        looks.clear()
+        for write in writes:
+            log.commit([write])
+            log.maintain()
+        return len(looks)
+
+    with closing(SegmentsPlace(tmp_path).open()) as log:
+        log.commit([group(1)])
+        assert looks_after(*(Write(1, entries(index, index)) for index in range(1, 11))) == 1
+        assert looks_after(Write(1, entries(11, 11, size=store._LOOK_BYTES))) == 1
+        assert looks_after(Write(1, snapshot=snapshot(10), compact_to=10)) == 1
+        log.maintain()
+        log.is_space_low = lambda: True
+        assert looks_after(Write(1, entries(12, 12))) == 1
+
+
+def test_idle_log_copies_on_past_a_long_run_of_dead_entries(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(store, "MIN_SEGMENT_BYTES", 16 << 10)
+    monkeypatch.setattr(store, "_MIN_COPIED", 150)
+    monkeypatch.setattr(files, "ZEROED_BYTES", 100)
+    with closing(SegmentsPlace(tmp_path).open()) as log:
+        for index in range(1, 201):
+            write_all(log, [Write(1, entries(index, index, size=500)), Write(2, entries(index, index, size=1))])
+            log.maintain()
+        log.commit([GroupRecord(1, "group 1", 7, is_destroyed=True)])
+        while log.maintain():
+            pass
+        assert sum(path.stat().st_size for path in segments(tmp_path)) < 150_000
+
+
 # -- old entries
 
 
