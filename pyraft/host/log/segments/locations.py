@@ -58,7 +58,9 @@ class GroupLocations:
 
     def find(self, index: int) -> int:
         """Return the array position of the item that holds log index `index`; -1 if there is none."""
-        found = bisect_right(self.firsts, index) - 1
+        found = len(self.firsts) - 1
+        if found >= 0 and index < self.firsts[found]:  # Each append asks about the last item, which needs no search.
+            found = bisect_right(self.firsts, index) - 1
         return found if found >= 0 and index < self.firsts[found] + self.counts[found] else -1
 
     def term_at(self, index: int) -> int | None:
