@@ -23,7 +23,8 @@ from .commands import (
     Outcome,
     Reply,
     Result,
-    Transaction,
+    decode_command,
+    done,
 )
 from .contents import Contents
 
@@ -39,14 +40,17 @@ class _RefusedError(Exception):
         self.detail = detail
 
 
-def run(contents: Contents, transaction: Transaction, max_bytes: int) -> tuple[Reply, list[Result], list[Event]]:
-    """Change the keys, and return the reply, the results, and the changes, which the caller makes the next revision."""
-    conditions, operations, otherwise = transaction
+def run(contents: Contents, command: bytes, max_bytes: int) -> tuple[bytes, list[Event]]:
+    """Change the keys, and return the encoded reply, and the changes, which the caller makes the next revision."""
+    try:
+        conditions, operations, otherwise = decode_command(command)
+    except ValueError:
+        return Reply(Outcome.NONSENSE).encode(command), []
     has_failed = False
     for place, condition in enumerate(conditions):
         if not _holds(contents, condition):
             if otherwise is None:
-                return Reply(Outcome.CONDITION_FAILED, contents.revision_of(condition[1]), place), [], []
+                return Reply(Outcome.CONDITION_FAILED, contents.revision_of(condition[1]), place).encode(command), []
             operations, has_failed = otherwise, True
             break
     draft = _Draft(contents)
@@ -55,9 +59,12 @@ def run(contents: Contents, transaction: Transaction, max_bytes: int) -> tuple[R
             draft.run(operation)
         draft.check_room(max_bytes)
     except _RefusedError as refusal:
-        return Reply(refusal.outcome, contents.revision, refusal.detail), [], []
+        return Reply(refusal.outcome, contents.revision, refusal.detail).encode(command), []
     events = draft.commit()
-    return Reply(Outcome.DONE, contents.revision + bool(events), has_failed), draft.results, events
+    revision = contents.revision + bool(events)
+    if has_failed or draft.results:
+        return Reply(Outcome.DONE, revision, has_failed).encode(command, draft.results), events
+    return done(revision, command), events
 
 
 def _holds(contents: Contents, condition: Item) -> bool:
@@ -163,7 +170,9 @@ class _Draft:
         """Change the keys, and return the changes."""
         contents, revision = self._contents, self._contents.revision + 1
         leases = contents.leases
+        events: list[Event] = []
         for key, value in self._writes.items():
+            events.append((revision, key, value))
             if leases.of_key:
                 leases.detach(key)
             if value is not None:
@@ -172,4 +181,4 @@ class _Draft:
             contents.delete_all([key for key, value in self._writes.items() if value is None])
         for key, id in self._leased.items():
             leases.attach(key, id)
-        return [(revision, key, value) for key, value in self._writes.items()]
+        return events
