@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from functools import partial
-from typing import Final
+from functools import cached_property, partial
+from typing import TYPE_CHECKING, Final
 
-from pyraft.admin import Dashboard, Health, Metrics, Overview
+from pyraft.admin import Dashboard, Health, Overview
 from pyraft.host import Group, Host
 
 from ..api.http_api import Handler
 from ..security.credentials import Credentials
 from ..store import Store
-from .metrics import PREFIX, NodeCollector, Sources
 from .overview import describe_store
+from .sources import Sources
 from .traffic import Traffic
+
+if TYPE_CHECKING:
+    from pyraft.admin import Metrics
 
 MAX_AGE_SECONDS: Final = 5.0
 """A node reports not ready if its state may be staler than this."""
@@ -35,8 +38,7 @@ class Operation:
         """`problem` returns why the API serves no keys, or an empty string."""
         self.health = Health(host, group, max_age=MAX_AGE_SECONDS, problem=problem)
         self._overview = overview = Overview(host, credentials.others, partial(describe_store, store, traffic))
-        self.sources = Sources(store, traffic, credentials.ends)
-        self.metrics = Metrics(host, group, prefix=PREFIX, collectors=[NodeCollector(self.sources)])
+        self.sources = Sources(host, group, store, traffic, credentials.ends)
         self.handlers: Mapping[str, Mapping[str, Handler]] = {
             "health": {"GET": self.health.alive},
             "ready": {"GET": self.health.ready},
@@ -44,6 +46,13 @@ class Operation:
             "overview": {"GET": lambda asked: overview.serve(asked.request, group, of_all=asked.flag("all", False))},
             "dashboard": {"GET": Dashboard().serve},
         }
+
+    @cached_property
+    def metrics(self) -> Metrics:
+        """The node's metrics. Prometheus's client is slow to import, so it waits for the first scrape."""
+        from .metrics import node_metrics
+
+        return node_metrics(self.sources)
 
     async def close(self) -> None:
         """Cancel the overview's pending requests to other nodes, and close its connections."""

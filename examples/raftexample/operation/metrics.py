@@ -5,8 +5,7 @@ Each row of a table below is a metric: name, help, labels, and the function that
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator
 from itertools import accumulate
 from typing import Any, Final
 
@@ -14,26 +13,11 @@ from prometheus_client.metrics_core import HistogramMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from pyraft.admin import Metrics, metric_families
-from pyraft.pem_files import Reloading
 
-from ..store import Store
-from .traffic import LIMITS, Traffic
-
-__all__ = ["PREFIX", "Metrics", "NodeCollector", "Sources"]
+from .sources import Sources
+from .traffic import LIMITS
 
 PREFIX: Final = "raftexample_"
-
-
-@dataclass
-class Sources:
-    """The objects that metrics are read from. `certificates` maps each use to its expiry, in Unix time."""
-
-    store: Store
-    traffic: Traffic
-    certificates: Mapping[str, Reloading[float]]
-    watches: Callable[[], int] = lambda: 0
-    clients: Callable[[], int] = lambda: 0
-
 
 Row = tuple[str, str, tuple[str, ...], Callable[[Sources], Any]]
 
@@ -77,3 +61,8 @@ class NodeCollector(Collector):
             names = [*map(str, LIMITS), "+Inf"]
             http.add_metric(kind, list(zip(names, accumulate(durations.counts), strict=True)), durations.seconds)
         yield http
+
+
+def node_metrics(sources: Sources) -> Metrics:
+    """Return the metrics of the host and its process, together with those of the store."""
+    return Metrics(sources.host, sources.group, prefix=PREFIX, collectors=[NodeCollector(sources)])
