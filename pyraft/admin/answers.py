@@ -7,7 +7,6 @@ from collections.abc import Mapping
 from http import HTTPStatus
 from typing import Final
 
-import msgspec
 from aiohttp import web
 
 from raftpb.errors import reduce_error
@@ -26,9 +25,13 @@ class ProblemError(Exception):
     __reduce__ = reduce_error
 
 
-def answer_json(answer: Mapping[str, object] | msgspec.Struct, status: int = HTTPStatus.OK) -> web.Response:
+def answer_json(answer: Mapping[str, object], status: int = HTTPStatus.OK) -> web.Response:
     """Return a response in JSON."""
-    body = msgspec.json.encode(answer) if isinstance(answer, msgspec.Struct) else json.dumps(answer).encode()
+    return answer_encoded(json.dumps(answer).encode(), status)
+
+
+def answer_encoded(body: bytes, status: int = HTTPStatus.OK) -> web.Response:
+    """Return a response whose body is JSON already."""
     return web.Response(
         body=body + b"\n", status=status, content_type="application/json", charset="utf-8", headers=HEADERS
     )

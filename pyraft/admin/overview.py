@@ -21,10 +21,10 @@ from aiohttp import web
 
 from pyraft import __version__
 from pyraft.admin.answers import answer_json
-from pyraft.admin.channel import NodeConnector, no_context, trusting_context
+from pyraft.admin.connector import NodeConnector, no_context, trusting_context
 from pyraft.admin.directory import admin_urls
+from pyraft.admin.members import describe_members, lags_of, role_of
 from pyraft.admin.problems import Problem, drift_problems, group_problems, node_problems
-from pyraft.admin.state import lags_of, role_of
 from pyraft.host import Group, Host, NotServedError, TlsFiles
 from pyraft.pem_files import client_context
 from pyraft.util.workers import outlive
@@ -207,20 +207,3 @@ class AdminOverview(Overview):
                 "without_leader": leaders.count(0),
             },
         }
-
-
-def describe_members(host: Host, group: Group) -> list[dict[str, Any]]:
-    """Describe each member for the dashboard, as a dict of `id`, `url`, `client_url`, `role` and `becomes_voter`."""
-    members = group.members
-    goal = members.goal
-    addresses = {id: host.addresses_of(id).address or members.addresses.get(id, "") for id in sorted(members.ids)}
-    return [
-        {
-            "id": id,
-            "url": f"http://{address}" if address else "",
-            "client_url": host.addresses_of(id).client_address,
-            "role": "voter" if id in members.voters else "learner",
-            "becomes_voter": id not in members.voters and goal is not None and id in goal.voters,
-        }
-        for id, address in addresses.items()
-    ]
