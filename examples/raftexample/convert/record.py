@@ -7,11 +7,9 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 
 from pyraft.command import shell_word
+from pyraft.disk.format_1 import CONVERSION_FILE, CONVERTED, is_converted
 from pyraft.host import DataDirectoryError
-from pyraft.host.conversion import CONVERSION_FILE, CONVERTED, is_converted
 from pyraft.host.support import sync_directory
-
-from .old_directory import read_mark
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,6 +42,8 @@ def read_record(path: Path) -> Record | None:
     try:
         if not is_converted(path):
             return None
+        from .old_directory import read_mark  # Every node asks, and few have been converted.
+
         record = Record(**json.loads((new / CONVERSION_FILE).read_bytes()))
         is_outdated = (read_mark(path) or 0) > record.sequence
     except OSError as error:
