@@ -14,7 +14,7 @@ import hmac
 import logging
 import re
 import time
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from enum import IntEnum
 from pathlib import Path
 from typing import Final
@@ -52,10 +52,10 @@ class Caller:
     role: Role
 
 
-@dataclass(frozen=True, slots=True)
 class _Token:
-    digest: bytes = field(repr=False)
-    caller: Caller
+    def __init__(self, digest: bytes, caller: Caller) -> None:
+        self.digest = digest
+        self.caller = caller
 
 
 class Tokens:

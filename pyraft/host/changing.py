@@ -6,7 +6,7 @@ The leader's side is in `pyraft.host.replica.steps`.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from pyraft.disk.identity import normalize_address
 from pyraft.host.base.lifecycle import REMOVED
@@ -17,16 +17,24 @@ from pyraft.host.replica.driver import Driver
 from pyraft.util.errors import ChangeRefusedError, NotServedError
 
 
-@dataclass(frozen=True, slots=True)
 class Change:
     """The steps of `Group.change`, on the functions with which that group reads, proposes and probes."""
 
-    driver: Driver
-    read: Callable[[], Awaitable[None]]
-    request: Callable[[bytes, Kind], Awaitable[bytes]]
-    probe: Callable[[frozenset[int], Sequence[Collection[int]]], Awaitable[list[str]]]
-    reachable: Callable[[], set[int]]
-    address_of: Callable[[int], str]
+    def __init__(
+        self,
+        driver: Driver,
+        read: Callable[[], Awaitable[None]],
+        request: Callable[[bytes, Kind], Awaitable[bytes]],
+        probe: Callable[[frozenset[int], Sequence[Collection[int]]], Awaitable[list[str]]],
+        reachable: Callable[[], set[int]],
+        address_of: Callable[[int], str],
+    ) -> None:
+        self.driver = driver
+        self.read = read
+        self.request = request
+        self.probe = probe
+        self.reachable = reachable
+        self.address_of = address_of
 
     async def _commit_no_op(self) -> None:
         """Commit an entry that changes nothing: END_GOAL for the unused goal number 0. Raises NotServedError."""

@@ -23,7 +23,8 @@ import json
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
-from typing import Final
+from types import MappingProxyType
+from typing import Final, NamedTuple
 
 from pyraft.disk.identity import MAX_ID
 from pyraft.host.errors import MembersChangedError
@@ -277,8 +278,7 @@ class Members:
             raise ValueError("the members in the snapshot cannot be read") from error
 
 
-@dataclass(frozen=True, slots=True)
-class Context:
+class Context(NamedTuple):
     """The context of a Raft configuration change: the `Members.version` that the change is based on."""
 
     after: int
@@ -312,14 +312,13 @@ def list_ids(ids: Iterable[int]) -> str:
     return ", ".join(map(str, sorted(ids)))
 
 
-@dataclass(frozen=True, slots=True)
-class Wish:
+class Wish(NamedTuple):
     """A membership change as the caller requested it: the nodes to add or remove, and new priorities."""
 
     add: Mapping[int, str]
     learners: Mapping[int, str]
     remove: frozenset[int]
-    priorities: Mapping[int, int] = field(default_factory=dict)
+    priorities: Mapping[int, int] = MappingProxyType({})
 
     def goal_after(self, members: Members) -> Goal:
         """Return the target membership that results from applying this change to the pending goal, or else to

@@ -10,7 +10,6 @@ import ipaddress
 import socket
 from collections.abc import Callable, Iterable
 from contextlib import closing
-from dataclasses import dataclass
 from threading import Lock
 from typing import Final
 from weakref import WeakSet
@@ -31,13 +30,13 @@ class OpenPortError(ValueError):
     problem = ""
 
 
-@dataclass(frozen=True, eq=False)
 class OpenPort:
     """A port without TLS, listed as long as its opener holds this object. `owners` returns its transport or groups."""
 
-    kind: str
-    address: str
-    owners: Callable[[], Iterable[object]]
+    def __init__(self, kind: str, address: str, owners: Callable[[], Iterable[object]]) -> None:
+        self.kind = kind
+        self.address = address
+        self.owners = owners
 
     def close(self) -> None:
         """Remove the port from the list."""

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Final
 
 _FIRST_SECONDS: Final = 60.0
@@ -17,15 +16,15 @@ def _loop_time() -> float:
     return asyncio.get_running_loop().time()
 
 
-@dataclass(slots=True)
 class _Line:
     """The state of a logged text: when its suppression ends, how long it lasts, and the number of suppressed
     repeats.
     """
 
-    until: float
-    seconds: float
-    kept_back: int = 0
+    def __init__(self, until: float, seconds: float) -> None:
+        self.until = until
+        self.seconds = seconds
+        self.kept_back = 0
 
 
 class QuietLog:

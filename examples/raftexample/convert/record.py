@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import json
-from dataclasses import asdict, dataclass
 from pathlib import Path
+from typing import NamedTuple
 
 from pyraft.command import shell_word
 from pyraft.disk.format_1 import CONVERSION_FILE, CONVERTED, is_converted
@@ -12,8 +12,7 @@ from pyraft.host import DataDirectoryError
 from pyraft.host.support import sync_directory
 
 
-@dataclass(frozen=True, slots=True)
-class Record:
+class Record(NamedTuple):
     """The choices made by a conversion, saved so that a rerun repeats them."""
 
     cluster_id: str
@@ -27,7 +26,7 @@ class Record:
     def write(self, directory: Path) -> None:
         """Write this record durably into a new directory."""
         file = directory / CONVERSION_FILE
-        file.write_text(json.dumps(asdict(self)) + "\n", encoding="ascii")
+        file.write_text(json.dumps(self._asdict()) + "\n", encoding="ascii")
         sync_directory(file)
         sync_directory(directory)
 

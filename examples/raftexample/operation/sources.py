@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
 
 from pyraft.host import Group, Host
 from pyraft.pem_files import Reloading
@@ -12,14 +11,16 @@ from ..store import Store
 from .traffic import Traffic
 
 
-@dataclass
 class Sources:
     """The objects that metrics are read from. `certificates` maps each use to its expiry, in Unix time."""
 
-    host: Host
-    group: Group
-    store: Store
-    traffic: Traffic
-    certificates: Mapping[str, Reloading[float]]
-    watches: Callable[[], int] = lambda: 0
-    clients: Callable[[], int] = lambda: 0
+    def __init__(
+        self, host: Host, group: Group, store: Store, traffic: Traffic, certificates: Mapping[str, Reloading[float]]
+    ) -> None:
+        self.host = host
+        self.group = group
+        self.store = store
+        self.traffic = traffic
+        self.certificates = certificates
+        self.watches: Callable[[], int] = lambda: 0
+        self.clients: Callable[[], int] = lambda: 0

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import ssl
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from pyraft.admin import TokenFile, check_secret, read_secret
 from pyraft.host import TlsFiles
@@ -19,8 +18,7 @@ _TOKENS_SECONDS: Final = 0.5
 """Minimum interval between reads of the tokens file. Reading it per request would be too slow."""
 
 
-@dataclass(frozen=True)
-class Credentials:
+class Credentials(NamedTuple):
     """A node's TLS settings and client tokens. A field is None if it is not configured."""
 
     clients: ssl.SSLContext | None

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
 from random import Random
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from pyraft.host.base.figures import Figures
 from pyraft.host.net.handshake import Dialer
@@ -40,8 +39,7 @@ class Reporter(Protocol):
         ...
 
 
-@dataclass(frozen=True, slots=True)
-class Collaborators:
+class Collaborators(NamedTuple):
     """The objects that all links of a transport share."""
 
     nodes: NodeTable

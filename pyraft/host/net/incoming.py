@@ -5,8 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 from pyraft.host.net.frames import (
     CONTROL_BYTES,
@@ -40,8 +39,7 @@ Offered = tuple[Message, SnapshotReader]
 """A MsgSnap, and the files that belong to it."""
 
 
-@dataclass(frozen=True, slots=True)
-class Receiver:
+class Receiver(NamedTuple):
     """The host's callbacks for incoming data. `Transport` documents each of them."""
 
     receive: Callable[[int, int, int, Message], None]
@@ -50,8 +48,7 @@ class Receiver:
     asked: Callable[[int, Ask], Awaitable[Offered]] | None
 
 
-@dataclass(frozen=True, slots=True)
-class _Arrival:
+class _Arrival(NamedTuple):
     """An incoming snapshot transfer. `ended` is set once the transfer no longer writes to its files."""
 
     connection: Connection

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 from struct import Struct
-from typing import Final
+from typing import Final, NamedTuple
 
 from pyraft.disk.identity import MAX_ID
 from pyraft.host.net.frames import cut_text, readable_text
@@ -20,8 +20,7 @@ _NUMBER: Final = Struct("!I")
 _ASK: Final = Struct("!QIQ")
 
 
-@dataclass(frozen=True, slots=True)
-class Offer:
+class Offer(NamedTuple):
     """An offer to send a snapshot, with the MsgSnap as raftpb bytes and the encoded manifest."""
 
     group: int

@@ -22,7 +22,6 @@ import asyncio
 import logging
 from collections import defaultdict
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, field
 from itertools import chain, zip_longest
 from typing import Final, TypeVar
 
@@ -60,19 +59,29 @@ then does not stall a large snapshot, and ten broken connections waste about a t
 _REPORT_SECONDS: Final = 10.0
 
 
-@dataclass(slots=True, eq=False)
 class SnapshotProgress:
     """Progress of a snapshot transfer: `done` of `size` bytes have arrived, `resumed` of them in earlier attempts."""
 
-    group: int
-    peer: int
-    is_outgoing: bool
-    size: int
-    resumed: int
-    began: float
-    done: int = 0
-    reported: float = 0.0
-    name: str = ""
+    def __init__(
+        self,
+        group: int,
+        peer: int,
+        is_outgoing: bool,
+        size: int,
+        resumed: int,
+        began: float,
+        done: int = 0,
+        name: str = "",
+    ) -> None:
+        self.group = group
+        self.peer = peer
+        self.is_outgoing = is_outgoing
+        self.size = size
+        self.resumed = resumed
+        self.began = began
+        self.done = done
+        self.reported = 0.0
+        self.name = name
 
     def add(self, size: int) -> None:
         """Count a block of `size` bytes, and log the progress periodically."""
@@ -99,26 +108,21 @@ class SnapshotProgress:
         )
 
 
-@dataclass(slots=True)
 class Transfers:
     """All snapshot transfers to or from this node, and their shared limits."""
 
-    store: SnapshotStore
-    workers: Workers
-    limits: Limits
-    figures: Figures
-    active: list[SnapshotProgress] = field(default_factory=list)
-    slots: asyncio.Semaphore = field(init=False)
-    """Limits the number of snapshots sent concurrently, except those that peers fetch."""
-    asks: defaultdict[int, asyncio.Lock] = field(default_factory=lambda: defaultdict(asyncio.Lock))
-    """A lock per node, held while fetching a snapshot from it. A second fetch's connection could close the first."""
-    rate_out: Rate = field(init=False)
-    rate_in: Rate = field(init=False)
-
-    def __post_init__(self) -> None:
-        self.slots = asyncio.Semaphore(self.limits.outgoing_snapshots)
-        self.rate_out = Rate(self.limits.snapshot_bytes_per_second_out)
-        self.rate_in = Rate(self.limits.snapshot_bytes_per_second_in)
+    def __init__(self, store: SnapshotStore, workers: Workers, limits: Limits, figures: Figures) -> None:
+        self.store = store
+        self.workers = workers
+        self.limits = limits
+        self.figures = figures
+        self.active: list[SnapshotProgress] = []
+        self.slots = asyncio.Semaphore(limits.outgoing_snapshots)
+        """Limits the number of snapshots sent concurrently, except those that peers fetch."""
+        self.asks: defaultdict[int, asyncio.Lock] = defaultdict(asyncio.Lock)
+        """A lock per node, held while fetching its snapshot. A second fetch could close the first's connection."""
+        self.rate_out = Rate(limits.snapshot_bytes_per_second_out)
+        self.rate_in = Rate(limits.snapshot_bytes_per_second_in)
 
     async def send(self, connection: Connection, peer: int, offer: Offer, reader: SnapshotReader) -> tuple[int, bytes]:
         """Offer a snapshot, send the requested blocks, and return the receiver's final frame.

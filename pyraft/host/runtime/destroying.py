@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-from dataclasses import dataclass
 from functools import partial
 
 from pyraft.disk.interface import GroupRecord
@@ -16,13 +15,13 @@ from pyraft.host.snapshots.store import SnapshotStore
 logger = logging.getLogger("pyraft.host.host")
 
 
-@dataclass(frozen=True, slots=True)
 class Destroyer:
     """Destroys the closed groups of one node."""
 
-    log: LogWriter
-    nodes: NodeTable
-    snapshots: SnapshotStore
+    def __init__(self, log: LogWriter, nodes: NodeTable, snapshots: SnapshotStore) -> None:
+        self.log = log
+        self.nodes = nodes
+        self.snapshots = snapshots
 
     async def delete(self, number: int, name: str, scope: Scope) -> None:
         """Destroy a group for good. Raises GroupError if there is none, and LogError."""

@@ -15,7 +15,6 @@ Source: etcd raft MsgForgetLeader.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 from typing import Final
 
 from pyraft import Role
@@ -29,12 +28,12 @@ until they too notice that the leader is gone.
 """
 
 
-@dataclass(slots=True)
 class _Vacancy:
     """A group that lost its leader in `term`. `age` is the number of ticks since then."""
 
-    term: int
-    age: int = 0
+    def __init__(self, term: int) -> None:
+        self.term = term
+        self.age = 0
 
 
 class LostLeaders:

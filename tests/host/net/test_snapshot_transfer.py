@@ -200,11 +200,11 @@ def named(name: str) -> bytes:
     [
         pytest.param([encode_frame(Kind.OFFER)], id="an empty offer"),
         pytest.param([frame_of(heartbeat(2, 1))], id="a message"),
-        pytest.param([encode_offer(replace(OFFER, message=encode_message(heartbeat(2, 1))))], id="no snapshot"),
-        pytest.param([encode_offer(replace(OFFER, manifest=SMALL.manifest))], id="another's manifest"),
-        pytest.param([encode_offer(replace(OFFER, manifest=b"{}"))], id="no manifest"),
-        pytest.param([encode_offer(replace(OFFER, manifest=named("../../state")))], id="a file elsewhere"),
-        pytest.param([encode_offer(replace(OFFER, manifest=named("machine/../x")))], id="a file above"),
+        pytest.param([encode_offer(OFFER._replace(message=encode_message(heartbeat(2, 1))))], id="no snapshot"),
+        pytest.param([encode_offer(OFFER._replace(manifest=SMALL.manifest))], id="another's manifest"),
+        pytest.param([encode_offer(OFFER._replace(manifest=b"{}"))], id="no manifest"),
+        pytest.param([encode_offer(OFFER._replace(manifest=named("../../state")))], id="a file elsewhere"),
+        pytest.param([encode_offer(OFFER._replace(manifest=named("machine/../x")))], id="a file above"),
         pytest.param([encode_offer(offer_of(2, 1, QUICK.snapshot_bytes + 1))], id="too large"),
         pytest.param([encode_offer(OFFER), encode_frame(Kind.PIECE)], id="an empty piece"),
         pytest.param([encode_offer(OFFER), encode_piece(6, 0, b"x")], id="no such block"),
@@ -447,7 +447,7 @@ def test_fetch_snapshot_keeps_waiting_while_the_peer_prepares_the_snapshot() -> 
                 await asyncio.sleep(4 * BRIEF.block_seconds(0))
                 return await answer(sender, ask)
 
-            one.transport._incoming._receiver = replace(one.transport._incoming._receiver, asked=answer_late)
+            one.transport._incoming._receiver = one.transport._incoming._receiver._replace(asked=answer_late)
             snapshot = await two.transport.fetch_snapshot(1, Ask(7, 0, 5))
             assert snapshot.metadata.index == 5
             assert len(one.asked) == 1
