@@ -44,7 +44,7 @@ class Operation:
             "ready": {"GET": self.health.ready},
             "metrics": {"GET": lambda asked: self.metrics.serve(asked.request)},
             "overview": {"GET": lambda asked: overview.serve(asked.request, group, of_all=asked.flag("all", False))},
-            "dashboard": {"GET": Dashboard().serve},
+            "dashboard": {"GET": lambda _: self._dashboard.serve()},
         }
 
     @cached_property
@@ -53,6 +53,10 @@ class Operation:
         from .metrics import node_metrics
 
         return node_metrics(self.sources)
+
+    @cached_property
+    def _dashboard(self) -> Dashboard:
+        return Dashboard()
 
     async def close(self) -> None:
         """Cancel the overview's pending requests to other nodes, and close its connections."""

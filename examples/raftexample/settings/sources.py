@@ -8,7 +8,6 @@ Every value is turned into text and parsed as `Settings` specifies. An unknown o
 from __future__ import annotations
 
 import argparse
-import difflib
 import os
 import platform
 import re
@@ -159,6 +158,8 @@ def _read(name: str, where: str, text: str) -> object:
 
 
 def _nearest(name: str, names: Iterable[str]) -> str:
+    import difflib
+
     near = difflib.get_close_matches(name.partition("=")[0][:80], names, n=1)
     return f"; did you mean {near[0]}?" if near else "; --help names them all"
 

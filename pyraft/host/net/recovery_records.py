@@ -14,8 +14,7 @@ The table is a JSON object. Each of these keys has a sorted array, and is absent
 from __future__ import annotations
 
 import struct
-from collections.abc import Collection, Iterator
-from dataclasses import dataclass, field
+from collections.abc import Collection, Iterable, Iterator
 from typing import Final
 
 ALL_GROUPS: Final = 0
@@ -26,14 +25,14 @@ HISTORY: Final = struct.Struct(">QI")
 """The data of that note: the group's number, and the founding id of the history that was replaced."""
 
 
-@dataclass(slots=True)
 class Superseded:
     """What recoveries of this node's directory have replaced."""
 
-    clusters: set[str] = field(default_factory=set)
-    """The ids of the clusters that this node has left by a recovery of all its groups."""
-    histories: set[tuple[int, int]] = field(default_factory=set)
-    """The number and the former founding id of each group that was recovered by name."""
+    def __init__(self, clusters: Iterable[str] = (), histories: Iterable[tuple[int, int]] = ()) -> None:
+        self.clusters = set(clusters)
+        """The ids of the clusters that this node has left by a recovery of all its groups."""
+        self.histories = set(histories)
+        """The number and the former founding id of each group that was recovered by name."""
 
     def notes(self) -> list[tuple[int, bytes]]:
         """Return the notes that begin each connection, so that a lost node hears before its first election."""

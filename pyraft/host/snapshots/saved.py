@@ -9,7 +9,6 @@ from __future__ import annotations
 import json
 import struct
 import zlib
-from dataclasses import dataclass
 from typing import Final
 
 from pyraft.host.base.sessions import Sessions
@@ -23,16 +22,18 @@ _MAGIC: Final = b"held"
 _VERSION: Final = 1
 
 
-@dataclass(frozen=True, slots=True)
 class SavedState:
     """The host's own state (membership and sessions) as of log index `index`."""
 
-    index: int
-    members: Members
-    sessions_made: int
-    replies_crc: int
-    processes: Sessions
-    clients: Sessions
+    def __init__(
+        self, index: int, members: Members, sessions_made: int, replies_crc: int, processes: Sessions, clients: Sessions
+    ) -> None:
+        self.index = index
+        self.members = members
+        self.sessions_made = sessions_made
+        self.replies_crc = replies_crc
+        self.processes = processes
+        self.clients = clients
 
     @staticmethod
     def decode(index: int, members: Members, host: bytes) -> SavedState:
