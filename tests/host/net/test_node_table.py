@@ -53,9 +53,9 @@ class TestLearning:
         accept(nodes, hello())
         nodes.relocate(2, "http://10.1.0.2:1")
         nodes.merge([TWO])  # who has not heard of it
-        assert nodes.get(2) == TWO._replace(address="10.1.0.2:1")
+        assert nodes.get(2) == replace(TWO, address="10.1.0.2:1")
         with pytest.raises(PeerRefusedError):
-            accept(nodes, hello(TWO._replace(directory=5)))
+            accept(nodes, hello(replace(TWO, directory=5)))
         accept(nodes, hello())
         assert nodes.get(2) == TWO
         with pytest.raises(ValueError, match="expected an address"):
@@ -74,11 +74,11 @@ class TestLearning:
     @pytest.mark.parametrize(
         ("heard", "is_taken"),
         [
-            pytest.param(TWO._replace(incarnation=4, address="10.0.0.3:1", nonce=44), True, id="a later start"),
-            pytest.param(TWO._replace(address="10.0.0.3:1"), False, id="the same start"),
-            pytest.param(TWO._replace(incarnation=2, address="10.0.0.3:1"), False, id="an earlier start"),
-            pytest.param(TWO._replace(incarnation=9, directory=23), False, id="another directory"),
-            pytest.param(TWO._replace(incarnation=9, address="nonsense"), False, id="no address"),
+            pytest.param(replace(TWO, incarnation=4, address="10.0.0.3:1", nonce=44), True, id="a later start"),
+            pytest.param(replace(TWO, address="10.0.0.3:1"), False, id="the same start"),
+            pytest.param(replace(TWO, incarnation=2, address="10.0.0.3:1"), False, id="an earlier start"),
+            pytest.param(replace(TWO, incarnation=9, directory=23), False, id="another directory"),
+            pytest.param(replace(TWO, incarnation=9, address="nonsense"), False, id="no address"),
             pytest.param(Node(id=2, address="10.0.0.3:1"), False, id="hearsay"),
         ],
     )
@@ -87,18 +87,18 @@ class TestLearning:
     ) -> None:
         nodes = table()
         nodes.merge([TWO])
-        nodes.merge([heard, heard._replace(id=1)])
+        nodes.merge([heard, replace(heard, id=1)])
         assert nodes.get(2) == (heard if is_taken else TWO)
         assert nodes.get(1) == nodes.me, "nobody knows better who this node is"
 
-    @given(st.permutations([TWO._replace(incarnation=start, nonce=start) for start in range(1, 6)]))
+    @given(st.permutations([replace(TWO, incarnation=start, nonce=start) for start in range(1, 6)]))
     def test_merging_records_of_a_node_in_any_order_keeps_the_one_from_its_latest_start(
         self, heard: list[Node]
     ) -> None:
         nodes = table()
         for node in heard:
             nodes.merge([node])
-        assert nodes.get(2) == TWO._replace(incarnation=5, nonce=5)
+        assert nodes.get(2) == replace(TWO, incarnation=5, nonce=5)
 
     def test_watchers_are_called_only_for_actual_changes(self) -> None:
         nodes = table()
@@ -120,14 +120,14 @@ class TestLearning:
         nodes = table()
         accept(nodes, hello())
         before = nodes.encode()
-        for said in (hello(TWO._replace(directory=5)), hello(TWO._replace(id=3), cluster_id="e"), hello(to=9)):
+        for said in (hello(replace(TWO, directory=5)), hello(replace(TWO, id=3), cluster_id="e"), hello(to=9)):
             with pytest.raises(PeerRefusedError):
                 accept(nodes, said)
         assert nodes.encode() == before
 
     def test_the_second_of_two_concurrent_processes_with_one_node_id_is_refused(self) -> None:
         nodes = table()
-        first, second = (asyncio.run(nodes.check_hello(hello(TWO._replace(nonce=nonce)))) for nonce in (5, 6))
+        first, second = (asyncio.run(nodes.check_hello(hello(replace(TWO, nonce=nonce)))) for nonce in (5, 6))
         nodes.learn(first)
         with pytest.raises(PeerRefusedError, match="two processes run as node 2"):
             nodes.learn(second)
@@ -135,7 +135,7 @@ class TestLearning:
     def test_a_hello_without_a_usable_address_is_refused_as_malformed(self) -> None:
         for address in ("", "0.0.0.0:1", "nonsense"):
             with pytest.raises(PeerRefusedError, match="say where it listens") as refusal:
-                accept(table(), hello(TWO._replace(address=address)))
+                accept(table(), hello(replace(TWO, address=address)))
             assert refusal.value.code is Refusal.MALFORMED
 
 
@@ -184,7 +184,7 @@ class TestSurviving:
         assert list(again) == [TWO]
         assert again.is_removed(3)
         with pytest.raises(PeerRefusedError) as refusal:
-            accept(again, hello(TWO._replace(directory=5, incarnation=9)))
+            accept(again, hello(replace(TWO, directory=5, incarnation=9)))
         assert refusal.value.code is Refusal.OTHER_DIRECTORY
 
     @given(st.text(max_size=200))
@@ -234,8 +234,8 @@ class TestAdmission:
 
             nodes = NodeTable(self.JOINER, nonce=1, admit=admit, address="10.0.0.1:1")
             first = asyncio.create_task(nodes.check_hello(hello()))
-            second = asyncio.create_task(nodes.check_hello(hello(TWO._replace(id=3))))
-            other = asyncio.create_task(nodes.check_hello(hello(TWO._replace(id=4), cluster_id="e")))
+            second = asyncio.create_task(nodes.check_hello(hello(replace(TWO, id=3))))
+            other = asyncio.create_task(nodes.check_hello(hello(replace(TWO, id=4), cluster_id="e")))
             await until(lambda: admitted)
             assert nodes.identity.cluster_id == ""
             first.cancel()  # its connection was lost

@@ -7,7 +7,7 @@ import logging
 import socket
 import struct
 from contextlib import AsyncExitStack
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 import pytest
 from transport_hosts import (
@@ -123,7 +123,7 @@ class TestMistakes:
             caller, called = Host(mistake.caller), Host(mistake.called)
             async with running(caller, called):
                 if mistake.known_to_caller is not None:
-                    caller.nodes.merge([mistake.known_to_caller._replace(address=called.address)])
+                    caller.nodes.merge([replace(mistake.known_to_caller, address=called.address)])
                 if mistake.known_to_called is not None:
                     called.nodes.merge([mistake.known_to_called])
                 if mistake.removed:

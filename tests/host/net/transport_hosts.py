@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
 from functools import partial
 
 import waiting
@@ -329,7 +330,7 @@ def changed(hello: Hello, **changes: object) -> Hello:
     """`hello` with other fields, of its own or of its node."""
     own = {name: value for name, value in changes.items() if name in ("cluster", "cluster_id", "to")}
     of_node = {name: value for name, value in changes.items() if name not in own}
-    return hello._replace(node=hello.node._replace(**of_node), **own)  # type: ignore[arg-type]
+    return replace(hello, node=replace(hello.node, **of_node), **own)  # type: ignore[arg-type]
 
 
 def heartbeat(sender: int, to: int, term: int = 1) -> Message:
