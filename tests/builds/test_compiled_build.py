@@ -133,7 +133,8 @@ def test_no_public_class_or_function_outside_the_raft_core_is_compiled():
         if part.__module__ in above_the_core
     ]
     assert compiled == []
-    assert [module for module in above_the_core if not module.startswith(("pyraft.host.", "pyraft.net."))] == []
+    internal = ("pyraft.host.", "pyraft.net.", "pyraft.io.requests.")
+    assert [module for module in above_the_core if not module.startswith(internal)] == []
 
 
 def depends_on_the_build(path):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import time
 from typing import Final
 
@@ -12,9 +13,8 @@ from pyraft.host.options import ClientLimits
 from pyraft.net.connection import Connection
 from pyraft.net.quiet_log import QuietLog
 from pyraft.net.refusal import Refusal
-from pyraft.user_input import escaped_logger
 
-logger = escaped_logger("pyraft.host.connected_client")  # keep this logger name: programs configure it
+logger = logging.getLogger("pyraft.host.connected_client")  # keep this logger name: programs configure it
 
 _READING_SECONDS: Final = 0.05
 _PAUSE_SECONDS: Final = 0.005

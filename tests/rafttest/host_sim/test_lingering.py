@@ -62,7 +62,7 @@ def test_thread_lingers_until_a_newer_snapshot_and_breaks_no_invariant():
 
 @pytest.mark.slow
 def test_backup_that_reports_damage_breaks_an_invariant():
-    with patch("pyraft.host.snapshots.archive.pack", side_effect=SnapshotDamagedError("it is gone")):
+    with patch("pyraft.host.group.pack", side_effect=SnapshotDamagedError("it is gone")):
         assert_found("H15: .*SnapshotDamagedError", lambda seed: run(seed, options=only_lingering(seed)))
 
 
