@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Mapping
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Final
@@ -21,6 +22,8 @@ if TYPE_CHECKING:
 
 MAX_AGE_SECONDS: Final = 5.0
 """A node reports not ready if its state may be staler than this."""
+_METRICS_SECONDS: Final = 5.0
+"""The metrics are loaded by then even without a scrape, because an upgrade may replace their code on the disk."""
 
 
 class Operation:
@@ -44,20 +47,18 @@ class Operation:
             "ready": {"GET": self.health.ready},
             "metrics": {"GET": lambda asked: self.metrics.serve(asked.request)},
             "overview": {"GET": lambda asked: overview.serve(asked.request, group, of_all=asked.flag("all", False))},
-            "dashboard": {"GET": lambda _: self._dashboard.serve()},
+            "dashboard": {"GET": Dashboard().serve},
         }
+        self._loading = asyncio.get_running_loop().call_later(_METRICS_SECONDS, lambda: self.metrics)
 
     @cached_property
     def metrics(self) -> Metrics:
-        """The node's metrics. Prometheus's client is slow to import, so it waits for the first scrape."""
+        """The node's metrics. Prometheus's client is slow to import, so the start does not wait for it."""
         from .metrics import node_metrics
 
         return node_metrics(self.sources)
 
-    @cached_property
-    def _dashboard(self) -> Dashboard:
-        return Dashboard()
-
     async def close(self) -> None:
         """Cancel the overview's pending requests to other nodes, and close its connections."""
+        self._loading.cancel()
         await self._overview.close()
