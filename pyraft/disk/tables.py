@@ -16,10 +16,9 @@ from __future__ import annotations
 import sqlite3
 import struct
 from collections.abc import Sequence
-from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from pyraft import MemoryStorage
 from pyraft.disk import format_1
@@ -92,8 +91,7 @@ _READ_ENTRIES: Final = {
 }
 
 
-@dataclass(frozen=True, slots=True)
-class Found:
+class Found(NamedTuple):
     """The verified contents of a SQLite log."""
 
     contents: Contents

@@ -13,7 +13,7 @@ from abc import abstractmethod
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from pyraft import MemoryStorage, Storage, WritableStorage
 from pyraft.disk.directory import raise_as_system_error, system_errors
@@ -61,8 +61,7 @@ class Contents:
     """A summary of the log of each group that is not destroyed."""
 
 
-@dataclass(frozen=True, slots=True)
-class View:
+class View(NamedTuple):
     """A store that is open for reading only."""
 
     contents: Contents

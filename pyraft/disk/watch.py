@@ -14,7 +14,6 @@ import os
 import time
 from abc import abstractmethod
 from collections.abc import Callable
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
@@ -37,15 +36,15 @@ class HasFiles:
         """Write and sync a few bytes outside the log. Raises OSError, after which the store is still usable."""
 
 
-@dataclass(slots=True)
 class WatchedFile:
     """An open file under watch. `size` is its minimum valid size; `FileWatch.add` describes `grows_to` and `fd`."""
 
-    path: str
-    inode: tuple[int, int]
-    size: int
-    grows_to: int
-    fd: int
+    def __init__(self, path: str, inode: tuple[int, int], size: int, grows_to: int, fd: int) -> None:
+        self.path = path
+        self.inode = inode
+        self.size = size
+        self.grows_to = grows_to
+        self.fd = fd
 
     @staticmethod
     def of(path: Path, found: os.stat_result, grows_to: int, fd: int = -1) -> WatchedFile:

@@ -5,19 +5,17 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 from contextlib import AbstractContextManager
-from dataclasses import dataclass
 from pathlib import Path
+from typing import NamedTuple
 
 from pyraft.command import what_is_missing
-from pyraft.disk import sqlite
 from pyraft.disk.directory import DATA, DataDirectory, kind_of
 from pyraft.disk.transaction import CheckedStore, View
 from pyraft.host.log.segments import store as segments
 from pyraft.util import native
 
 
-@dataclass(frozen=True, slots=True)
-class Kind:
+class Kind(NamedTuple):
     """The functions that open the data directories of one log backend. All may raise DataDirectoryError."""
 
     open: Callable[..., CheckedStore]
@@ -31,6 +29,8 @@ class Kind:
 def find_kind(name: str) -> Kind:
     """Return the log backend called `name`. Raises ValueError if it needs a package that is not installed."""
     if name == "sqlite":
+        from pyraft.disk import sqlite
+
         return Kind(sqlite.open_sqlite, sqlite.open_offline, sqlite.look)
     if name == "segments":
         return Kind(segments.open_segments, segments.open_offline, segments.look)

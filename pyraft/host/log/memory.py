@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Callable
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 
 from pyraft import MemoryStorage
 from pyraft.disk.identity import Identity
@@ -16,12 +16,12 @@ from pyraft.disk.transaction import CheckedStore, Contents, Transaction, restore
 from raftpb import Entry, Snapshot
 
 
-@dataclass(slots=True)
 class _Log:
     """The entries and the snapshot of one group."""
 
-    entries: list[Entry] = field(default_factory=list)
-    snapshot: Snapshot = field(default_factory=Snapshot)
+    def __init__(self) -> None:
+        self.entries: list[Entry] = []
+        self.snapshot = Snapshot()
 
     def position(self, index: int) -> int:
         """Return the position in `entries` that log index `index` has, or would have."""

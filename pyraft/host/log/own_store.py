@@ -7,7 +7,6 @@ from typing import Final
 
 from pyraft.disk.directory import DataDirectoryError, DirectoryLockedError, exists, has_log
 from pyraft.disk.interface import LogStore
-from pyraft.host.log.offline import place_of, reading
 
 _WAY_OUT: Final = (
     "If this node has never run since the restore, call `Host.open` without `store`, as for any directory with a "
@@ -29,6 +28,8 @@ def refuse_ignored_log(directory: Path, store: LogStore) -> None:
     # Only the mark tells a built-in log from a file of the same name that belongs to `store`.
     if not (exists(directory / "raft.mark") and has_log(directory)):
         return
+    from pyraft.host.log.offline import place_of, reading
+
     problem = f"has a built-in log, as a restore writes it, but the node was given the empty store {store.place}"
     try:
         with reading(directory) as view:

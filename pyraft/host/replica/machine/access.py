@@ -17,9 +17,8 @@ dropped while such a snapshot is queued or being installed.
 from __future__ import annotations
 
 from collections import deque
-from dataclasses import dataclass
 from enum import Enum, auto
-from typing import Generic, TypeVar
+from typing import Generic, NamedTuple, TypeVar
 
 J = TypeVar("J")
 
@@ -37,8 +36,7 @@ class Mode(Enum):
     CLOSED = auto()
 
 
-@dataclass(frozen=True)
-class Step(Generic[J]):
+class Step(NamedTuple, Generic[J]):
     """What to do after an event: the job to start, if any, and the jobs that will never finish."""
 
     start: J | None = None

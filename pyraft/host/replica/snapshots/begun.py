@@ -6,7 +6,6 @@ log keeps the entries after the snapshot, within `GroupOptions.slow_follower_byt
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Final
 
 from pyraft.host.snapshots.store import SnapshotReader
@@ -17,12 +16,12 @@ _ATTEMPTS: Final = 30
 """Attempts after which a follower is sent another snapshot, in case it cannot accept this one."""
 
 
-@dataclass(slots=True)
 class _Begun:
-    reader: SnapshotReader
-    attempts: int = 0
-    ticks: int = 0
-    is_sending: bool = True
+    def __init__(self, reader: SnapshotReader) -> None:
+        self.reader = reader
+        self.attempts = 0
+        self.ticks = 0
+        self.is_sending = True
 
 
 class BegunSnapshots:
