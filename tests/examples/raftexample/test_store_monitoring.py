@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import re
+import sys
 from collections.abc import Iterator
 from itertools import count
 from pathlib import Path
@@ -225,6 +226,17 @@ def test_overview_treats_a_bad_member_address_as_no_answer(tmp_path: Path, addre
             assert await overview._ask({"id": 9, "client_url": address}, {}, "http") is None
 
     run(scenario())
+
+
+@pytest.mark.slow
+def test_first_scrape_works_after_the_code_of_a_running_node_was_replaced(tmp_path, monkeypatch):
+    monkeypatch.setattr(endpoints, "_METRICS_SECONDS", 0)
+    with StoreCluster(tmp_path, 1) as cluster:
+        cluster.leader()
+        monkeypatch.setitem(sys.modules, "examples.raftexample.operation.metrics", None)  # Importing it now fails.
+        status, text = get(cluster, 1, "/-/metrics")
+        assert status == 200
+        assert "raftexample_" in text
 
 
 @pytest.mark.slow
