@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import cached_property, partial
+from importlib.util import find_spec
 from typing import TYPE_CHECKING, Final
 
 from pyraft.admin import Dashboard, Health, Overview
@@ -19,6 +21,9 @@ from .traffic import Traffic
 
 if TYPE_CHECKING:
     from pyraft.admin import Metrics
+
+if find_spec("prometheus_client") is None:  # It is imported later, but a node without it must not start.
+    raise ModuleNotFoundError("No module named 'prometheus_client'", name="prometheus_client")
 
 MAX_AGE_SECONDS: Final = 5.0
 """A node reports not ready if its state may be staler than this."""
@@ -49,7 +54,7 @@ class Operation:
             "overview": {"GET": lambda asked: overview.serve(asked.request, group, of_all=asked.flag("all", False))},
             "dashboard": {"GET": Dashboard().serve},
         }
-        self._loading = asyncio.get_running_loop().call_later(_METRICS_SECONDS, lambda: self.metrics)
+        self._loading = asyncio.get_running_loop().call_later(_METRICS_SECONDS, self._load_metrics)
 
     @cached_property
     def metrics(self) -> Metrics:
@@ -57,6 +62,10 @@ class Operation:
         from .metrics import node_metrics
 
         return node_metrics(self.sources)
+
+    def _load_metrics(self) -> None:
+        with suppress(ImportError):  # An error here would stop the node. A scrape raises it again, and logs it.
+            _ = self.metrics
 
     async def close(self) -> None:
         """Cancel the overview's pending requests to other nodes, and close its connections."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import re
+import subprocess
 import sys
 from collections.abc import Iterator
 from itertools import count
@@ -226,6 +227,25 @@ def test_overview_treats_a_bad_member_address_as_no_answer(tmp_path: Path, addre
             assert await overview._ask({"id": 9, "client_url": address}, {}, "http") is None
 
     run(scenario())
+
+
+@pytest.mark.slow
+def test_node_keeps_serving_if_its_metrics_cannot_be_loaded(tmp_path, monkeypatch):
+    monkeypatch.setattr(endpoints, "_METRICS_SECONDS", 0)
+    monkeypatch.setitem(sys.modules, "examples.raftexample.operation.metrics", None)
+    with StoreCluster(tmp_path, 1) as cluster:
+        cluster.leader()
+        cluster.run(write(cluster, 1))
+        cluster.nodes[1].operation._load_metrics()
+        assert "metrics" not in vars(cluster.nodes[1].operation)
+
+
+def test_node_without_the_client_of_prometheus_is_refused_with_the_name_of_the_extra():
+    program = "import sys; sys.modules['prometheus_client'] = None; import examples.raftexample.__main__ as m"
+    command = [sys.executable, "-c", f"{program}; sys.exit(m.cli())", "serve", "--help"]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert done.returncode != 0
+    assert "needs the extra" in done.stderr
 
 
 @pytest.mark.slow
