@@ -298,9 +298,8 @@ TABLE = "CREATE TABLE IF NOT EXISTS orders (item PRIMARY KEY);"
     ("later", "expected"),
     [
         (Orders.schema, ["kept"]),
-        (f"{TABLE} BEGIN; REPLACE INTO main.ORDERS VALUES ('seed;'); COMMIT; -- the end", ["kept"]),
-        (f"{TABLE} DELETE FROM orders; INSERT INTO orders VALUES ('seed')", ["kept"]),
-        (f"{TABLE} UPDATE orders SET item = 'reset'; PRAGMA foreign_keys = ON", ["kept"]),
+        (f"{TABLE} /* the seed */ insert or ignore\ninto ORDERS values('first') -- the end", ["kept"]),
+        (f"{TABLE} INSERT OR IGNORE INTO orders VALUES ('kept'); DELETE FROM orders WHERE item IS NULL", ["kept"]),
         (f"DROP TABLE IF EXISTS orders; {TABLE} INSERT INTO orders VALUES ('constant')", ["constant"]),
         (f"ALTER TABLE orders RENAME TO old; {TABLE} INSERT INTO orders SELECT * FROM old; DROP TABLE old", ["kept"]),
         (
@@ -315,6 +314,66 @@ def test_schema_of_a_saved_state_changes_rows_only_in_the_tables_that_it_creates
     orders.save(b"1")
     with closing(with_schema(later)(killed(tmp_path / "state", tmp_path / "killed"))) as restarted:
         assert restarted.column() == expected
+
+
+WRITES = [
+    "BEGIN; REPLACE INTO main.ORDERS VALUES ('seed;'); COMMIT; -- the end",
+    "DELETE FROM orders; INSERT INTO orders VALUES ('seed')",
+    "UPDATE orders SET item = 'reset'; PRAGMA foreign_keys = ON",
+    "INSERT OR IGNORE INTO orders VALUES ('First')",
+]
+
+
+def save_kept(kind, directory):
+    with closing(kind(directory)) as orders:
+        orders.run("DELETE FROM orders; INSERT INTO orders VALUES ('kept')")
+        orders.save(b"1")
+
+
+@pytest.mark.parametrize("write", WRITES)
+def test_write_that_schema_has_had_before_is_not_repeated(tmp_path, write):
+    save_kept(with_schema(TABLE + write), tmp_path)
+    for schema in (TABLE + write, TABLE, TABLE + write):
+        with closing(with_schema(schema)(tmp_path)) as restarted:
+            assert restarted.column() == ["kept"]
+            restarted.save(b"2")
+
+
+@pytest.mark.parametrize("write", WRITES)
+@pytest.mark.parametrize(
+    "before", [Orders.schema, '-- no rows\ncreate table if not exists main."Orders"(item PRIMARY KEY)']
+)
+def test_write_that_a_deploy_adds_to_schema_is_refused_and_changes_nothing(tmp_path, before, write):
+    save_kept(with_schema(before), tmp_path)
+    for _ in range(2):
+        with pytest.raises(sqlite3.OperationalError, match=r"(?i)rows of orders.*as a request: .*orders"):
+            with_schema(TABLE + write)(tmp_path)
+    with closing(with_schema(before)(tmp_path)) as restarted:
+        assert restarted.column() == ["kept"]
+
+
+def test_added_seed_whose_row_a_request_has_written_leaves_no_trace_and_counts_as_had(tmp_path):
+    table = "CREATE TABLE IF NOT EXISTS orders (id INTEGER PRIMARY KEY AUTOINCREMENT, item UNIQUE);"
+    seeded = with_schema(f"{table} INSERT OR IGNORE INTO orders (item) VALUES ('seed')")
+    with closing(with_schema(table)(tmp_path)) as orders:
+        orders.run("INSERT INTO orders (item) VALUES ('seed')")
+        orders.save(b"1")
+    with closing(seeded(tmp_path)) as orders:
+        orders.run("DELETE FROM orders; INSERT INTO orders (item) VALUES ('next')")
+        orders.save(b"2")
+    with closing(seeded(tmp_path)) as orders:
+        assert orders.column("SELECT id || item FROM orders") == ["2next"]
+
+
+def test_state_without_a_history_takes_the_schema_of_its_first_start(tmp_path):
+    save_kept(Orders, tmp_path)
+    with closing(sqlite3.connect(next(tmp_path.glob("state-*.db")))) as released, released:
+        assert released.execute("DELETE FROM pyraft_saved WHERE id = 3").rowcount == 1
+    with closing(Orders(tmp_path)) as orders:
+        assert orders.column() == ["kept"]
+        orders.save(b"2")
+    with pytest.raises(sqlite3.OperationalError, match="new or edited statement"):
+        with_schema(Orders.schema.replace("first", "second"))(tmp_path)
 
 
 SEEDS = {
