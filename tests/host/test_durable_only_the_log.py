@@ -339,10 +339,8 @@ def test_write_that_schema_has_had_before_is_not_repeated(tmp_path, write):
             restarted.save(b"2")
 
 
-@pytest.mark.parametrize("write", WRITES)
-@pytest.mark.parametrize(
-    "before", [Orders.schema, '-- no rows\ncreate table if not exists main."Orders"(item PRIMARY KEY)']
-)
+@pytest.mark.parametrize("write", [*WRITES, "INSERT OR FAIL INTO orders VALUES ('new'), ('kept')"])
+@pytest.mark.parametrize("before", [Orders.schema, TABLE])
 def test_write_that_a_deploy_adds_to_schema_is_refused_and_changes_nothing(tmp_path, before, write):
     save_kept(with_schema(before), tmp_path)
     for _ in range(2):
@@ -365,10 +363,27 @@ def test_added_seed_whose_row_a_request_has_written_leaves_no_trace_and_counts_a
         assert orders.column("SELECT id || item FROM orders") == ["2next"]
 
 
+def test_edited_seed_that_leaves_the_same_rows_passes(tmp_path):
+    for values in ("(1), (2)", "(2), (1)"):
+        with closing(with_schema(f"{TABLE} REPLACE INTO orders VALUES {values}")(tmp_path)) as orders:
+            assert orders.column() == [1, 2]
+            orders.save(b"1")
+
+
+@pytest.mark.parametrize("action", ["CASCADE", "SET NULL"])
+def test_schema_fills_a_new_table_that_an_existing_one_refers_to(tmp_path, action):
+    child = f"PRAGMA foreign_keys = ON; CREATE TABLE IF NOT EXISTS users (role REFERENCES roles ON DELETE {action});"
+    parent = "CREATE TABLE IF NOT EXISTS roles (name PRIMARY KEY); REPLACE INTO roles VALUES ('admin')"
+    with closing(with_schema(child)(tmp_path)) as orders:
+        orders.save(b"1")
+    with closing(with_schema(child + parent)(tmp_path)) as orders:
+        assert orders.column("SELECT name FROM roles") == ["admin"]
+
+
 def test_state_without_a_history_takes_the_schema_of_its_first_start(tmp_path):
     save_kept(Orders, tmp_path)
     with closing(sqlite3.connect(next(tmp_path.glob("state-*.db")))) as released, released:
-        assert released.execute("DELETE FROM pyraft_saved WHERE id = 3").rowcount == 1
+        assert released.execute("DELETE FROM pyraft_saved WHERE id < 0").rowcount == 2
     with closing(Orders(tmp_path)) as orders:
         assert orders.column() == ["kept"]
         orders.save(b"2")
@@ -422,6 +437,19 @@ def test_seed_that_a_request_has_changed_is_in_no_capture_and_is_refused_at_a_re
             assert connection.execute("SELECT item FROM orders").fetchall() == [("kept",)]
     with pytest.raises(sqlite3.OperationalError, match=r"changes the rows of orders.*`schema`.*user_version"):
         seeded_by(seed)(tmp_path)
+    with closing(Orders(tmp_path)) as orders:
+        assert orders.column() == ["kept"]
+
+
+def test_seed_that_set_up_connection_has_gained_later_can_be_moved_into_schema(tmp_path):
+    with closing(with_schema(TABLE)(tmp_path)) as orders:
+        orders.run("INSERT INTO orders VALUES ('first')")
+        orders.save(b"1")
+    with closing(
+        with_set_up(lambda db: db.execute("INSERT OR IGNORE INTO orders VALUES ('first')"))(tmp_path)
+    ) as orders:
+        orders.run("UPDATE orders SET item = 'kept'")
+        orders.save(b"2")
     with closing(Orders(tmp_path)) as orders:
         assert orders.column() == ["kept"]
 

@@ -38,18 +38,20 @@ _INTERRUPTED: Final = ". If later writes would restore the rows, move this state
 
 def run_set_up(
     connection: StateConnection, set_up: Callable[[sqlite3.Connection], None], *, is_capture: bool = False
-) -> None:
-    """Call `set_up`. Raises `sqlite3.OperationalError` if it changes saved rows outside a migration.
+) -> bool:
+    """Call `set_up`, and return True if it has written on a new state, or outside a migration.
 
+    Raises `sqlite3.OperationalError` if it changes saved rows outside a migration.
     A capture shows the rows as the log has left them, so on its connection such changes are just undone.
     """
     if not is_saved(connection):
         set_up(connection)
-        return
+        return connection.total_changes > 0
     connection.set_up = trial = _Trial(connection, is_capture=is_capture)
     try:
         set_up(connection)
         trial.undo()
+        return trial.has_written and connection.set_up is trial
     finally:
         connection.set_up = None
 
@@ -60,6 +62,7 @@ class _Trial:
     def __init__(self, connection: StateConnection, *, is_capture: bool) -> None:
         self._connection = connection
         self._is_capture = is_capture
+        self.has_written = False
         self._is_open = False
         self._touched = TouchedRows(connection)
         self._skips_writes = False
@@ -143,6 +146,7 @@ class _Trial:
             self.undo(before=sql)  # The rows of a TEMP table must outlast the trial.
             execute(sql, *parameters)
             return
+        self.has_written = True
         if not self._is_open:
             self._open()
         if self._is_capture and (self._skips_writes or not self._lock()):

@@ -76,6 +76,10 @@ class TouchedRows:
             places = zip(self._key_of(table), count(1, 2), count(2, 2))
             same = (f"{n} IS CASE WHEN ?{t} THEN CAST(?{v} AS TEXT) ELSE ?{v} END" for n, t, v in places)
             return self._sum(table, " AND ".join(same), self._keys[number])
+        return self.digest_of_all(table)
+
+    def digest_of_all(self, table: str) -> int:
+        """Return a digest of all rows of `table`, touched or not."""
         try:
             return self._sum(table)
         except sqlite3.OperationalError:  # A full-text table without content cannot be read, but its shadow tables can.
