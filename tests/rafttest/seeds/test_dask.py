@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import signal
+import sys
 import threading
 import time
 from contextlib import suppress
@@ -80,10 +81,9 @@ class Mine(Program):
 
 
 @pytest.mark.long
-def test_a_module_that_the_workers_lack_is_named_and_exits_with_2(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_module_that_the_workers_lack_is_named_and_exits_with_2(tmp_path, capsys, monkeypatch, request):
     (tmp_path / "only_here.py").write_text(ONLY_HERE)
+    request.addfinalizer(lambda: sys.modules.pop("only_here", None))  # Later tests have their workers in this process.
     with local_cluster(workers=1, processes=True) as cluster:
         monkeypatch.syspath_prepend(tmp_path)
         for command in (["sim-loop", "only_here:Mine"], ["sim-host", "--machine", "only_here:Ledger"]):
