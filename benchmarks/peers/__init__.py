@@ -1,1 +1,0 @@
-"""Harnesses of other implementations, which speak the protocol of `benchmarks.worker`."""
