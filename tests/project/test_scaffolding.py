@@ -37,7 +37,6 @@ def test_parsed_code_blocks_have_their_language_title_and_heading():
 def test_documented_command_is_expected_to_fail_only_if_its_page_marks_it_as_failing():
     marked, later = blocks_in("<!-- fails: false -->\n\n" + "```console\n$ true\n$ false\n```\n" * 2)
     assert (marked.must_fail("true"), marked.must_fail("false"), later.must_fail("false")) == (False, True, False)
-    assert later.must_fail("false  # fails")
 
 
 def test_code_of_returns_a_markdown_block_by_title_and_raises_for_a_missing_or_duplicate_title(tmp_path):

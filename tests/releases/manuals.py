@@ -1,12 +1,10 @@
 """The code in the manual of the newest release, and a reader who types it into an empty folder."""
 
-import ast
 import os
 import re
 import shutil
 import subprocess
 import sys
-import textwrap
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -27,19 +25,14 @@ _PORT = re.compile(rf"\b(?:{'|'.join(_TENS)}|910)(?=\d\b|\{{)")
 def text_of(page):
     """Return the text of a page or a file, with the upgrade steps that breaks.py has for it."""
     text = (source_of(NEWEST) / page).read_text()
-    for edit in (edit for step in breaks.UPGRADE_STEPS for edit in step.edits() if edit.page == page):
-        assert edit.old in text, edit
-        text = text.replace(edit.old, edit.new)
+    for step in (step for step in breaks.UPGRADE_STEPS if step.page == page):
+        assert step.old in text, step
+        text = text.replace(step.old, step.new)
     return text
 
 
 def fences_of(page, *languages):
     return blocks_in(text_of(page), *languages)
-
-
-def blocks_of(page):
-    """Return the code of a page's blocks of Python."""
-    return [textwrap.dedent(block.code) for block in fences_of(page, "python", "py")]
 
 
 def blocks_used_by(page):
@@ -60,11 +53,6 @@ def all_pages():
     return ["README.md", *(path.relative_to(tree).as_posix() for path in sorted((tree / "docs").rglob("*.md")))]
 
 
-def essence(code):
-    """Return what is equal for two blocks that differ only in comments and layout."""
-    return ast.dump(ast.parse(code))
-
-
 class Reader(ExitStack):
     """Runs Python in a folder outside the checkout, so it imports the pyraft that is installed."""
 
@@ -73,9 +61,7 @@ class Reader(ExitStack):
         self.folder = folder
         first = -(-free_ports(10 * len(_TENS) + 10)[0] // 10)
         self._tens = {tens: str(first + place) for place, tens in enumerate(_TENS)}
-        self._tens["910"] = self._tens[
-            "802"
-        ]  # the tutorial's first node serves clients where the others' only one does
+        self._tens["910"] = self._tens["802"]  # The guide's first node serves clients where a lone one does.
         self._environment = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
         self._environment["CHECKOUT"] = str(ROOT)
         self._environment["PATH"] = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
@@ -89,8 +75,6 @@ class Reader(ExitStack):
 
     def save(self, name, text):
         (self.folder / name).write_text(self.here(text))
-        if re.search(r"^from examples\b", text, re.MULTILINE):  # never installed: the manual says to use the checkout's
-            (self.folder / "examples").symlink_to(ROOT / "examples")
 
     def save_block(self, block):
         """Save a block as the file that its title names, add it to that file, or change the file as a `diff` says."""
@@ -103,10 +87,10 @@ class Reader(ExitStack):
         with (self.folder / block.title).open("a" if block.is_continued else "w") as file:
             file.write("\n\n" * block.is_continued + self.here(block.code))
 
-    def save_files(self, page):
-        """Save the files of Python that a page shows."""
-        for block in fences_of(page, "python"):
-            if block.title:
+    def save_files(self, code):
+        """Save the blocks of a `manual_programs.Code` under their titles."""
+        for block in fences_of(code.page, "python"):
+            if block.title in code.titles or not code.titles:
                 self.save_block(block)
 
     def copy(self, path, to):

@@ -5,7 +5,7 @@ from pathlib import Path
 from subprocess import PIPE
 
 import pytest
-from released_code import NEWEST, TODAY, run, start
+from released_code import NEWEST, TODAY, V0_18, run, start
 
 from pyraft.processes import free_ports
 
@@ -31,11 +31,12 @@ def test_transactions_work_throughout_a_roll_and_keep_an_expiry_after_the_upgrad
         """Return what a write without a ttl, one with seconds, and one with KEEP have stored or raised."""
         return run(version, PROGRAM, "client", address).split()
 
+    with running(V0_18):  # It leaves the service at level 3.
+        pass
     with running(NEWEST):
-        assert outcomes(TODAY) == ["1", "1", "VersionError"]
-    with running(TODAY) as node:
         assert outcomes(TODAY) == ["ValueError", "1", "VersionError"]
+    with running(TODAY) as node:
+        assert outcomes(NEWEST) == outcomes(TODAY) == ["ValueError", "1", "VersionError"]
         print(file=node.stdin, flush=True)
         assert node.stdout.readline() == "upgraded\n"
-        assert outcomes(TODAY) == ["ValueError", "1", "1"]
-        assert outcomes(NEWEST) == ["1", "1", "1"]
+        assert outcomes(NEWEST) == outcomes(TODAY) == ["ValueError", "1", "1"]

@@ -5,7 +5,7 @@ from pathlib import Path
 from subprocess import PIPE
 
 import pytest
-from released_code import NEWEST, TODAY, run, start
+from released_code import NEWEST, TODAY, V0_18, run, start
 
 from pyraft.processes import free_ports
 
@@ -35,11 +35,12 @@ def test_writes_in_a_lock_work_throughout_a_roll_and_are_fenced_after_the_upgrad
         return [*(run(version, PROGRAM, "client", ports[0]).strip() for version in (NEWEST, TODAY)), ask(2, "write")]
 
     with ExitStack() as stack:
-        restart(NEWEST, 1)
+        restart(V0_18, 1)  # It leaves the service at level 3.
         assert ask(1, "look") == "3 1"
-        restart(NEWEST, 2)
+        restart(V0_18, 2)
         assert ask(2, "vote") == "3 1 2"
         assert ask(2, "demote") == "3 1"
+        restart(NEWEST, 1)
         restart(TODAY, 2)
         assert ask(2, "look") == "3 1"
         assert owners() == ["former"] * 3
@@ -47,4 +48,4 @@ def test_writes_in_a_lock_work_throughout_a_roll_and_are_fenced_after_the_upgrad
         assert ask(1, "look") == ask(2, "look") == "3 1"
         assert owners() == ["former"] * 3
         assert ask(1, "upgrade") == "4 1"
-        assert owners() == ["former", "holder", "holder"]
+        assert owners() == ["holder"] * 3

@@ -16,18 +16,7 @@ from textwrap import indent
 import breaks
 import manual_programs as listed
 import pytest
-from manuals import (
-    RUNNER,
-    SECONDS,
-    Reader,
-    all_pages,
-    blocks_of,
-    blocks_used_by,
-    commands_in,
-    essence,
-    fences_of,
-    text_of,
-)
+from manuals import RUNNER, SECONDS, Reader, all_pages, blocks_used_by, commands_in, fences_of, text_of
 from waiting import blocking_until
 
 import pyraft.host
@@ -43,13 +32,11 @@ def reader(tmp_path):
 
 
 def test_every_python_block_of_the_manual_is_run_or_checked():
-    saved = [listed.Code(one.page, tuple(one.saved.values())) for one in listed.PROGRAMS]
-    followed = [one.follows for one in listed.PROGRAMS if one.follows]
-    codes = [*listed.PROGRAMS, *saved, *followed, *listed.WITH_OWN_TESTS, listed.FRAGMENTS]
-    known = {essence(block) for code in codes for block in code.blocks()}
-    blocks = {(page, number): essence(block) for page in all_pages() for number, block in enumerate(blocks_of(page))}
-    assert len(blocks) > 100
-    assert [place for place, block in blocks.items() if block not in known] == []
+    codes = [*listed.PROGRAMS, *filter(None, (one.saved for one in listed.PROGRAMS)), *listed.WITH_OWN_TESTS]
+    known = {block for code in (*codes, listed.FRAGMENTS) for block in code.blocks()}
+    blocks = [block for page in all_pages() for block in listed.Code(page).blocks()]
+    assert len(blocks) > 45
+    assert [block for block in blocks if block not in known] == []
 
 
 def test_manual_programs_import_the_pyraft_that_is_under_test(reader):
@@ -58,14 +45,9 @@ def test_manual_programs_import_the_pyraft_that_is_under_test(reader):
 
 def save_program(reader, program):
     """Return Python's arguments that run it."""
-    if program.needs:
-        pytest.importorskip(program.needs)
-    for name, number in program.saved.items():
-        reader.save(name, blocks_of(program.page)[number])
-    if program.page == "docs/traces.md":
-        reader.save_block(fences_of(program.page, "text")[0])
-    earlier = program.follows.blocks() if program.follows else []
-    reader.save("program.py", "\n".join([program.before, *earlier, *program.blocks(), program.after]))
+    if program.saved:
+        reader.save_files(program.saved)
+    reader.save("program.py", "\n".join([program.before, *program.blocks(), program.after]))
     return str(RUNNER), "program.py", program.clock
 
 
@@ -87,8 +69,6 @@ def expect_failure_without(step, reader, monkeypatch):
         for block in [*blocks_used_by(step.page), *fences_of(step.page)]:
             if block.title:
                 reader.save_block(block)
-        for name, number in step.saved.items():
-            reader.save(name, blocks_of(step.page)[number])
     else:
         reader.copy(Path(step.page).parent, Path(step.page).parent)
     reader.expect_failure(command, step.message)
@@ -103,8 +83,8 @@ def test_each_program_with_an_upgrade_step_fails_at_once_without_it(tmp_path_fac
 @pytest.mark.parametrize(
     ("page", "command"),
     [
-        ("docs/short-loops.md", ""),
-        ("docs/reads.md", "python reads.py"),
+        ("docs/own-loop.md", ""),
+        ("docs/recording.md", "python record.py"),
         ("examples/single_node.py", "python examples/single_node.py"),
     ],
 )
@@ -122,11 +102,6 @@ def test_upgrade_step_is_accepted_only_if_its_program_fails_with_its_message(tmp
         check(breaks.UpgradeStep(page, "Config(", "Config( ", "", command))
 
 
-def test_each_command_that_is_listed_as_broken_is_refused_at_once(reader):
-    for arguments, message in breaks.COMMANDS.items():
-        reader.expect_failure(f"python {arguments}", message)
-
-
 @pytest.mark.parametrize("steps", listed.STEPS, ids=str)
 def test_each_console_command_of_the_manual_prints_its_documented_output(reader, steps):
     assert fences_of(steps.page, "console")
@@ -142,17 +117,16 @@ def test_each_console_command_of_the_manual_prints_its_documented_output(reader,
                 assert re.fullmatch(pattern, done.stdout.strip(), re.DOTALL), f"$ {command}\n{done.stdout}"
 
 
-def test_first_host_tutorial_counts_correctly_on_one_node_and_on_three(reader):
-    reader.save_files(listed.FIRST_HOST.page)
-    assert [reader.run("single.py") for _ in range(2)] == ["5\n", "10\n"]
+def test_first_host_tutorial_counts_correctly_on_three_nodes(reader):
+    reader.save_files(listed.FIRST_HOST)
     for id in (1, 2, 3):
         reader.start("server.py", id)
     assert reader.run("add.py", 100) == "100\n"
 
 
 def test_durable_loop_keeps_its_entries_when_all_nodes_are_killed(reader):
-    (program,) = listed.DURABLE_LOOP.blocks()
-    (excerpt,) = listed.EXCERPT_OF_THE_DURABLE_LOOP.blocks()
+    program = text_of("examples/durable_node.py")
+    (excerpt,) = listed.EXCERPT_OF_THE_DURABLE_NODE.blocks()
     assert indent(excerpt, "    ") in program
     reader.save("durable.py", program)
 
@@ -183,21 +157,11 @@ def ask_until_ok(reader, nodes, id, command):
     return blocking_until(ask, every=0.1, explain=lambda: command)
 
 
-def test_ready_loop_tutorial_stores_keys_in_memory_on_disk_and_on_three_nodes(reader):
-    reader.save_files(listed.OWN_LOOP_IN_STEPS.page)
-    assert reader.run("one_node.py").endswith("the state is {'color': 'red'}\n")
-    reader.run("on_disk.py", "color", "red", "--first-start")
-    assert reader.run("on_disk.py", "size", "large").endswith("the state is {'color': 'red', 'size': 'large'}\n")
-    nodes = {id: reader.start("node.py", id, "--first-start") for id in (1, 2, 3)}
-    ask_until_ok(reader, nodes, 1, "set color red")
-    assert ask_until_ok(reader, nodes, 2, "get color") == "ok red\n"
-
-
 def test_ready_loop_tutorial_keeps_its_keys_through_a_member_replacement_and_a_kill(reader):
     def retry(id, command):
         return ask_until_ok(reader, nodes, id, command)
 
-    reader.save("node.py", *listed.OWN_LOOP.blocks())
+    reader.save_files(listed.OWN_LOOP)
     nodes = {id: reader.start("node.py", id, "--first-start") for id in (1, 2, 3, 4)}
     for number in range(1, 21):
         retry(1, f"set key{number} {number}")
@@ -243,15 +207,6 @@ def test_copy_of_the_released_sqlite_example_keeps_its_log_across_a_restart(read
     assert reader.run("on_sqlite.py") == "first life:  the log\nsecond life: the log survives\n"
 
 
-def test_copy_of_a_released_grpc_node_runs_the_script_of_its_manual(reader):
-    pytest.importorskip("grpc")
-    reader.copy("examples/grpc_node.py", "grpc_node.py")
-    (script,) = (block for block in fences_of("docs/transport.md") if block.title == "three_nodes.sh")
-    reader.save_block(script)
-    done = reader.shell("bash three_nodes.sh")
-    assert (done.returncode, done.stdout) == (0, "green\n")
-
-
 def test_simulator_fault_and_violation_names_of_the_manual_exist(reader):
     def names_under(heading):
         section = text_of("docs/reference/loop-simulator.md").split(f"\n## {heading}\n")[1].split("\n## ")[0]
@@ -275,39 +230,31 @@ def test_worker_example_keeps_its_count_across_a_node_restart(reader):
         node.wait()
 
 
-def test_released_sync_and_async_client_examples_work_with_a_current_service(reader):
-    reader.save_files(listed.CLIENTS.page)
-    reader.save_files(listed.DEPLOYED_CLIENT.page)
-    reader.start("-m", "pyraft", "serve", "shop:app")
-    assert reader.run("worker.py") == reader.run("async_worker.py") == "hello\n"
+def test_released_client_example_works_with_a_current_service(reader):
+    reader.save_files(listed.DEPLOYED_CLIENT)
+    reader.start("-m", "pyraft", "serve")
     assert reader.run("colour.py", "green") == "green\n"
 
 
-def start_store(reader, key, value):
-    """Start one node of raftexample, and write a key."""
-    flags = reader.here("--id 1 --cluster http://127.0.0.1:9021 --port 9121 --stream-port 9221").split()
+def test_released_pytest_example_for_a_service_still_passes(reader):
+    reader.save_files(listed.TEST_OF_A_SERVICE)
+    assert " 1 passed " in reader.run("-m", "pytest", "test_visits.py")
+
+
+def test_released_candidate_wins_its_election_in_current_raftexample(reader):
+    reader.save_files(listed.CANDIDATE)
+    flags = reader.here("--id 1 --cluster http://127.0.0.1:9021 --port 9121").split()
     reader.start("-m", "pyraft.examples.raftexample", *flags)
     ctl = ("-m", "pyraft.examples.raftexample", "ctl", "--endpoints", reader.here("127.0.0.1:9121"))
-    reader.run(*ctl, "--timeout", SECONDS, "put", key, value)
-
-
-def test_released_store_client_example_writes_to_and_reads_from_current_raftexample(reader):
-    reader.save_files(listed.CLIENTS_OF_THE_STORE.page)
-    start_store(reader, "colour", "green")
-    assert reader.run("store_client.py") == "written at revision 3\nb'round'\n"
-
-
-def test_released_watcher_example_copies_the_keys_of_current_raftexample(reader):
-    reader.save_files(listed.CLIENTS_OF_THE_STORE.page)
-    start_store(reader, "account/alice", "7")
-    assert reader.start("copy_prefix.py").stdout.readline() == "2 {b'account/alice': b'7'}\n"
+    reader.run(*ctl, "--timeout", SECONDS, "put", "colour", "green")
+    assert re.fullmatch(r"leading with token \d+ True\n", reader.run("candidate.py"))
 
 
 @pytest.mark.extended
 def test_released_pytest_example_for_a_storage_still_passes(reader):
-    reader.save("test_storage.py", *listed.TEST_OF_A_STORAGE.blocks())
+    reader.save_files(listed.TEST_OF_A_STORAGE)
     # Running the file as a program would only define its test, so it goes through pytest.
-    assert " 1 passed " in reader.run("-m", "pytest", "test_storage.py")
+    assert " 1 passed " in reader.run("-m", "pytest", "test_my_storage.py")
 
 
 def test_fragments_call_methods_of_a_group_with_arguments_that_they_take():

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager, suppress
 
 import pytest
 from mixed_cluster import SECONDS, Nodes
-from released_code import NEWEST, TODAY, run, source_of
+from released_code import NEWEST, TODAY, V0_18, run, source_of
 
 from pyraft.admin import AdminClient, AdminError
 from pyraft.service import AsyncClient, HostError, State, command, query
@@ -173,8 +173,18 @@ def play(directory, scenario, **first):
     return asyncio.run(main())
 
 
-def test_service_rolls_from_the_last_release_and_takes_an_edit_after_its_upgrade(tmp_path):
+def test_service_whose_log_names_its_code_rolls_from_the_last_release_and_back(tmp_path):
     async def scenario(nodes):
+        assert await nodes.level() == 4
+        await nodes.roll("kill")
+        await nodes.roll("stop", version=NEWEST)
+
+    assert play(tmp_path, scenario, version=NEWEST).refusals == []
+
+
+def test_service_at_level_3_stays_there_through_a_roll_and_takes_an_edit_after_its_upgrade(tmp_path):
+    async def scenario(nodes):
+        await nodes.roll("stop", version=NEWEST)
         await nodes.roll("stop")
         assert await nodes.level() == 3
         run(TODAY, "-m", "pyraft", "upgrade", "--admin", nodes.admin[1])
@@ -182,7 +192,7 @@ def test_service_rolls_from_the_last_release_and_takes_an_edit_after_its_upgrade
         await nodes.sells()
         await nodes.edit(21)
 
-    nodes = play(tmp_path, scenario, version=NEWEST)
+    nodes = play(tmp_path, scenario, version=V0_18)
     assert (nodes.refusals, {*nodes.acknowledged.values()}) == ([], {19, 21})
 
 

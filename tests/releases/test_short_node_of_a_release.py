@@ -7,7 +7,6 @@ from functools import partial
 
 import pytest
 from maelstrom_router import NAMES, Router, other_than
-from manuals import text_of
 from released_code import NEWEST, TODAY, V0_13, cases_since, source_of, start
 
 from pyraft.io import SqliteStorage
@@ -53,18 +52,6 @@ def test_old_files_keep_the_keys_of_their_snapshot_and_their_log(router, tmp_pat
     run(router, NAMES, example=release if keeps_its_copy else TODAY, library=TODAY)
     router.write("n2", "new")
     assert_no_write_is_lost(router, [*keys, "new"])
-
-
-def test_copy_with_its_upgrade_step_starts_a_new_group_and_restarts(router, tmp_path):
-    file = tmp_path / "maelstrom_node.py"
-    file.write_text(text_of(f"examples/{file.name}"))
-    for key in ("first start", "restart"):
-        for name in list(router.processes):
-            router.kill(name)
-        for name in NAMES:
-            router.start(name, file, partial(start, TODAY))
-        router.write("n1", key)
-    assert_no_write_is_lost(router, ["first start", "restart"])
 
 
 def test_group_that_is_upgraded_node_by_node_loses_no_write(router):

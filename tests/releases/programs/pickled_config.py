@@ -10,10 +10,11 @@ from pathlib import Path
 from random import Random
 
 from pyraft import Config, MemoryStorage, ReadOnlyOption
-from raftpb import ConfState, Entry
+from raftpb import ConfState, Entry, HardState
 
 storage = MemoryStorage()
 storage.append([Entry(term=2, index=1, data=b"kept")])
+storage.set_hard_state(HardState(term=2))
 plain = Config(id=7, storage=storage, random=Random(5))
 numbers = {"election_tick": 31, "heartbeat_tick": 3, "applied": 1, "max_inflight_bytes": 1 << 30}
 sizes = [field.name for field in fields(Config) if field.name.startswith("max_")]
