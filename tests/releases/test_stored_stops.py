@@ -1,4 +1,4 @@
-"""Today's code opens what a release has noted at a stop or a recovery: `last-stop`, and the dropped nodes."""
+"""Today's code opens what a release has noted at a stop or a recovery: `last-stop`, and the table of nodes."""
 
 import asyncio
 import json
@@ -6,11 +6,11 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from released_code import TODAY, V0_18, cases_since, run
+from released_code import TODAY, V0_18, V0_19, cases_since, run
 from waiting import until
 
 from examples.large_state import Words
-from pyraft.host import Host, HostOptions
+from pyraft.host import GroupOptions, Host, HostError, HostOptions
 from pyraft.host.log.kinds import kind_in
 from pyraft.processes import free_ports
 
@@ -71,3 +71,28 @@ def test_node_that_a_release_has_recovered_tells_the_dropped_nodes_to_stop(tmp_p
     assert dropped() == [2, 3]
     asyncio.run(scenario())
     assert dropped() == [2, 3]
+
+
+@pytest.mark.parametrize("only", [[], ["--group=words"]], ids=["all groups", "one group"])
+@pytest.mark.parametrize("release", cases_since(V0_19))
+def test_lost_nodes_that_heard_of_a_recovery_in_a_release_serve_only_once_readmitted(tmp_path, release, only):
+    founders = {id: f"127.0.0.1:{port}" for id, port in enumerate(free_ports(3), 1)}
+    run(release, "-c", WRITE, tmp_path, *founders.values())
+    run(release, "-m", "pyraft", "recover", tmp_path / "1", *only, "--yes")
+    run(release, SHOP.with_name("marked.py"), "meet", tmp_path, *founders.values())
+
+    async def write_without_node_1():
+        second, third = (
+            HostOptions(cluster="c", node=id, founders=founders, data_dir=tmp_path / str(id)) for id in (2, 3)
+        )
+        async with await Host.open(second) as one, await Host.open(third) as other:
+            await other.open_group("words", Words())
+            group = await one.open_group("words", words := Words(), options=GroupOptions(request_seconds=60))
+            await group.propose(b"tea")
+            return words.counts
+
+    with pytest.raises(HostError, match="node 1 has recovered"):
+        asyncio.run(write_without_node_1())
+    for id in (2, 3):
+        run(TODAY, "-m", "pyraft", "readmit", tmp_path / str(id), "--yes")
+    assert asyncio.run(write_without_node_1()) == {b"tea": 3, b"milk": 1}
