@@ -20,7 +20,7 @@ from .routes import group_name
 from .survey import REPORT_NAME, Survey
 
 ASK_PROBE: Final = b"probe "
-"""Begins the query `probe NONCE GROUP...`. A node of release 0.18 answers with its report, which lists no faults."""
+"""Begins the query `probe NONCE GROUP...`."""
 
 _ASK_SECONDS: Final = 3.0
 _POLL_SECONDS: Final = 0.05
@@ -71,8 +71,8 @@ async def probe(found: ClusterMap, seen: Survey, tls: TlsFiles | None) -> list[s
             async with Client([found.nodes[node]], group=REPORT_NAME, seconds=_ASK_SECONDS, tls=tls) as client:
                 while not (answer := await client.read(asked)):
                     await asyncio.sleep(_POLL_SECONDS)
-            return list(json.loads(answer).get("faults", ()))
-        except (NotServedError, ValueError) as error:
+            return list(json.loads(answer)["faults"])
+        except (NotServedError, KeyError, ValueError) as error:
             return [f"node {node} could not test disks and links: {error}"]
 
     unknown = [f"node {node} leads a group, but is not in the map yet" for node in led if node not in found.nodes]

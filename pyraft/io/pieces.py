@@ -1,7 +1,7 @@
 """Splits long messages into chunks (pieces), because copying a snapshot's data at once would block the event loop.
 
 Concatenated, the chunks are the message's protobuf encoding. Snapshot data comes first, in a `snapshot` field of its
-own; any decoder merges that with the second `snapshot` field, which has the metadata. Release 0.4 sends one field.
+own; any decoder merges that with the second `snapshot` field, which has the metadata.
 """
 
 from __future__ import annotations

@@ -281,10 +281,7 @@ class Connection(asyncio.Protocol):
         self._watch = self._loop.call_later(period / 2, self.keep_alive, asks)
 
     def _note_progress(self) -> None:
-        """Treat progress on the send backlog as a sign that the peer is alive.
-
-        Clients up to release 0.4, which cannot be refused, send no keepalive while they receive a long frame.
-        """
+        """Treat progress on the send backlog as a sign that the peer is alive, even if it sends no keepalive."""
         backlog = self._unsent()
         if self._is_tls and self._transport is not None:
             backlog += unsent_below_tls(self._transport)

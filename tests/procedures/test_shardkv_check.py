@@ -7,8 +7,6 @@ from deployment import simulate
 from test_shardkv_recovery import Shards
 
 from examples.shardkv import ctl
-from examples.shardkv.probes import Probes
-from examples.shardkv.survey import Report
 
 
 async def say(cluster, *words: str) -> int:
@@ -30,16 +28,5 @@ def test_status_check_names_a_link_that_has_just_fallen_silent_if_a_group_needs_
         cluster.network.cut |= {cut, cut[::-1]}
         assert await say(cluster, "status", "--check") == bool(fault)
         assert fault in capsys.readouterr().out
-
-    simulate(scenario, tmp_path, kind=Shards)
-
-
-@pytest.mark.slow
-def test_leader_that_answers_a_probe_with_its_report_as_release_0_18_does_passes(tmp_path, monkeypatch):
-    async def scenario(cluster) -> None:
-        await cluster.begin(3, "1,2,3")
-        await asyncio.sleep(3)
-        monkeypatch.setattr(Probes, "answer", lambda *_: Report(1).encode())
-        assert await say(cluster, "status", "--check") == 0
 
     simulate(scenario, tmp_path, kind=Shards)

@@ -5,19 +5,19 @@ from functools import partial
 
 import pytest
 from mixed_cluster import Nodes
-from released_code import TODAY, V0_17
+from released_code import TODAY, V0_18
 
 from examples.raftexample.client import Client, RefusedError, UnknownOutcomeError
 
 pytestmark = pytest.mark.long
 
 REFUSAL = (
-    "node {} runs a release of pyraft before 0.18, which node 3 cannot work with: run 0.18 on all nodes first, or stop "
+    "node {} runs a release of pyraft before 0.19, which node 3 cannot work with: run 0.19 on all nodes first, or stop "
     "all nodes and start them with the new release"
 )
 
 
-def test_node_beside_0_17_says_why_it_does_not_serve_and_a_restart_of_all_keeps_every_key(tmp_path):
+def test_node_beside_0_18_says_why_it_does_not_serve_and_a_restart_of_all_keeps_every_key(tmp_path):
     written = {}
 
     async def write(client, name):
@@ -32,7 +32,7 @@ def test_node_beside_0_17_says_why_it_does_not_serve_and_a_restart_of_all_keeps_
         return [log.count(REFUSAL.format(id)) for id in (1, 2)]
 
     async def scenario():
-        nodes.run(V0_17, 1, 2, 3)
+        nodes.run(V0_18, 1, 2, 3)
         async with Client(nodes.urls) as client:
             await nodes.wait_for_leader(client)  # The writes do not need node 3, which may still be starting.
             await write(client, b"before")
@@ -51,4 +51,4 @@ def test_node_beside_0_17_says_why_it_does_not_serve_and_a_restart_of_all_keeps_
 
     with Nodes(tmp_path, 3, ["--tick-ms", "50"]) as nodes:
         asyncio.run(scenario())
-        assert [line for line in nodes.errors() if "before 0.18" not in line] == []
+        assert [line for line in nodes.errors() if "before 0.19" not in line] == []

@@ -20,7 +20,7 @@ from typing import Final
 ALL_GROUPS: Final = 0
 """In place of a group's number, after a recovery of all groups."""
 RECOVERY_NOTE: Final = 24
-"""The kind of the note that says that its sender has recovered a group. Release 0.18 ignores it."""
+"""The kind of the note that says that its sender has recovered a group."""
 HISTORY: Final = struct.Struct(">QI")
 """The data of that note: the group's number, and the founding id of the history that was replaced."""
 

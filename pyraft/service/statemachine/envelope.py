@@ -23,7 +23,7 @@ ENVELOPE: Final = b"\xfffenced"
 LOST: Final = b"\4"
 
 _UNKNOWN: Final = "no such format"
-"""The words with which a node of 0.18 refuses an envelope. Every node uses them below `FENCE_LEVEL`."""
+"""The logged result of an envelope below `FENCE_LEVEL`."""
 _decode: Final = Decoder(tuple[Tokens, bytes]).decode
 
 

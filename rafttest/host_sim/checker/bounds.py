@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 
 from pyraft import NO_LIMIT, Storage
+from pyraft.disk.policy import Unset
 from pyraft.host import Group, GroupOptions
 from pyraft.host.log.tail import TailStorage
-from pyraft.host.options import Unset
 from pyraft.host.snapshots.manifest import Reference
 
 _SPARE_SNAPSHOTS = 2

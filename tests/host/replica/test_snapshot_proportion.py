@@ -17,8 +17,8 @@ from waiting import until
 
 from examples.raftexample.settings import parse
 from pyraft.disk import policy
+from pyraft.disk.policy import Unset
 from pyraft.host import Group, GroupOptions, Host, HostOptions, Request
-from pyraft.host.options import Unset
 
 ROCKSDB = pytest.param("rocksdb", marks=pytest.mark.skipif(not find_spec("rocksdict"), reason="needs rocksdict"))
 STATE = 100_000
