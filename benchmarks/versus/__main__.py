@@ -148,10 +148,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if options.draw:
         return draw(console)
     rows = [row for row in (rows_beside_before() if options.before else ROWS) if options.match in row.label]
-    if options.before and not (options.before / "examples" / "own_loop").is_dir():
-        rows = [row for row in rows if not row.ours.side.startswith("own_loop")]
-    if options.before and not (options.before / "examples" / "raftexample" / "store" / "leases.py").is_file():
-        rows = [row for row in rows if not row.ours.is_cost]
     loads = chosen_loads(rows, options)
     if not loads or options.rounds < 1 or options.seconds <= 0:
         parser.error("nothing is left to measure")

@@ -70,7 +70,7 @@ def build_of(checkout: Path, *, interpreted: bool, sampled: bool = False) -> Bui
     def find() -> Sequence[Path]:
         if interpreted:
             return (checkout,)
-        compiled = builds.core() if checkout == ROOT else built_there(checkout, "core")
+        compiled = builds.core() if checkout == ROOT else built_there(checkout)
         return compiled, checkout, builds.fast()
 
     return Build(compiled=not interpreted, find=find, sampled=sampled)

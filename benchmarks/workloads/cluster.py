@@ -7,7 +7,7 @@ operation is one entry applied on all nodes. Every proposal is a fresh copy of i
 from __future__ import annotations
 
 from benchmarks.workloads.bench import FIRST_INDEX, Bench, Shape, framed, knobs_of, payloads
-from benchmarks.workloads.nodes import new_nodes
+from benchmarks.workloads.nodes import Nodes
 
 _PAYLOADS = 64
 
@@ -16,16 +16,10 @@ class ClusterBench(Bench):
     """Nodes that have elected node 1."""
 
     def __init__(self, shape: Shape) -> None:
-        super().__init__()
-        self.batch = shape["batch"]
+        super().__init__(shape)
         self.waits_for_heartbeat = shape.get("skip_bcast_commit", 0) == 1
-        self.check = shape.get("check", 0) == 1
-        self.nodes = new_nodes(
-            shape["nodes"],
-            wire=shape["wire"] == 1,
-            check=self.check,
-            knobs=knobs_of(shape),
-        )
+        is_wired, is_checked = (shape.get(name, 0) == 1 for name in ("wire", "check"))
+        self.nodes = Nodes(shape["nodes"], wire=is_wired, check=is_checked, knobs=knobs_of(shape))
         made = [framed(payload) for payload in payloads(_PAYLOADS, shape["bytes"])]
         self.batches: list[list[bytes]] = [made[i : i + self.batch] for i in range(0, _PAYLOADS, self.batch)]
         self.last_index: int = FIRST_INDEX
@@ -35,9 +29,6 @@ class ClusterBench(Bench):
             self.nodes.spread_commit()
         self.last_index += 1  # the empty entry of the new leader
         self._count()
-
-    def granularity(self) -> int:
-        return self.batch
 
     def run(self, operations: int) -> None:
         nodes = self.nodes

@@ -16,19 +16,18 @@ from benchmarks.workloads.bench import (
     config_of,
     storage_of,
 )
-from pyraft import MemoryStorage, RawNode, ReadState, Role
+from pyraft import RawNode, Role
 from raftpb import Message, decode_message, encode_message
 
 
 class Member:
     """One node, its log, and what its application has seen."""
 
-    def __init__(self, node: RawNode, storage: MemoryStorage) -> None:
-        self.node = node
-        self.storage = storage
+    def __init__(self, id: int, voters: list[int], knobs: tuple[str, ...]) -> None:
+        self.storage = storage_of(voters)
+        self.node = RawNode(config_of(id, self.storage, knobs=knobs))
         self.inbox: list[Message] = []
         self.wire_inbox: list[bytes] = []
-        self.read_states: list[ReadState] = []
         self.applied: int = FIRST_INDEX
         self.compacted: int = FIRST_INDEX
         self.digest: int = 0
@@ -37,11 +36,10 @@ class Member:
 class Nodes:
     """Nodes 1..n; node 1 is to lead."""
 
-    def __init__(self, members: list[Member], *, wire: bool = False, check: bool = False) -> None:
-        self.members = members
+    def __init__(self, count: int, *, wire: bool, check: bool, knobs: tuple[str, ...]) -> None:
+        voters = list(range(1, count + 1))
+        self.members = members = [Member(id, voters, knobs) for id in voters]
         self.leader = members[0]
-        self.first = members[0]
-        """The members that have been asked for something, and are served first."""
         self.wire = wire
         self.check = check
         self.inboxes: list[list[Message]] = [[]] + [member.inbox for member in members]
@@ -54,16 +52,12 @@ class Nodes:
         """Make node 1 the leader."""
         self.leader.node.campaign()
         self.pump()
-        self.check_leader(self.leader)
-
-    def check_leader(self, member: Member) -> None:
-        """Raise WrongResultError unless `member` leads."""
-        if member.node.basic_status().soft_state.role is not Role.StateLeader:
+        if self.leader.node.basic_status().soft_state.role is not Role.StateLeader:
             raise WrongResultError("the node that campaigned does not lead")
 
     def pump(self) -> None:
-        """Serve whoever was asked for something, then deliver and serve until nothing moves."""
-        self.serve(self.first)
+        """Serve the leader, then deliver and serve until nothing moves."""
+        self.serve(self.leader)
         if self.wire:
             self._pump_wire()
         else:
@@ -137,9 +131,6 @@ class Nodes:
                 if self.check:
                     for entry in committed:
                         member.digest = crc32(entry.data, member.digest)
-            read_states = ready.read_states
-            if read_states:
-                member.read_states += read_states
             node.advance()
         self.readies += readies
 
@@ -170,16 +161,3 @@ class Nodes:
             entries = member.storage.entries(last_index + 1 - there, last_index + 1, 1 << 60)
             if [entry.data for entry in entries] != last_payloads[len(last_payloads) - there :]:
                 raise WrongResultError("a log does not end in what was proposed")
-
-
-def new_member(id: int, voters: list[int], *, knobs: tuple[str, ...] = ()) -> Member:
-    """A node of a new group of `voters`."""
-    storage = storage_of(voters)
-    return Member(RawNode(config_of(id, storage, knobs=knobs)), storage)
-
-
-def new_nodes(count: int, *, wire: bool = False, check: bool = False, knobs: tuple[str, ...] = ()) -> Nodes:
-    """A group of `count` voters, none of which leads yet."""
-    voters = list(range(1, count + 1))
-    members = [new_member(id, voters, knobs=knobs) for id in voters]
-    return Nodes(members, wire=wire, check=check)

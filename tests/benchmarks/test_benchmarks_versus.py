@@ -221,7 +221,8 @@ def test_benchmark_against_a_baseline_checkout_alternates_both_and_checks_no_tar
     assert main(["--before", str(tmp_path)]) == 0
     assert checkouts == [ROOT, tmp_path]
     assert order[:4] == ["raftexample", "raftexample before", "host", "host before"]
-    assert order[12:22] == order[9::-1]  # without the two clusters with default snapshots
+    later = order[-(len(order) - 2) // 3 :]  # The two clusters with default snapshots run in the first round alone.
+    assert order[-2 * len(later) : -len(later)] == later[::-1]
     printed = capsys.readouterr().out
     assert re.search(r"host / host before: propose 16 \W+s\W+100\W+200\W+0\.50", printed)
     assert not re.search("kept|MISSED", printed)

@@ -10,7 +10,7 @@ type cluster struct {
 	lastPayloads [][]byte
 }
 
-func newCluster(s shape) bench {
+func newCluster(s shape) *cluster {
 	c := &cluster{
 		nodes:     newNodes(s["nodes"], s["wire"] == 1, s["check"] == 1),
 		batch:     s["batch"],
@@ -21,8 +21,6 @@ func newCluster(s shape) bench {
 	c.lastIndex++ // the empty entry of the new leader
 	return c
 }
-
-func (c *cluster) granularity() int { return c.batch }
 
 func (c *cluster) run(operations int) {
 	node := c.leader.node

@@ -14,7 +14,6 @@ type member struct {
 	storage   *raft.MemoryStorage
 	inbox     []message
 	wireInbox [][]byte
-	reads     []raft.ReadState
 	applied   uint64
 	compacted uint64
 	digest    uint32
@@ -25,47 +24,30 @@ type nodes struct {
 	counts
 	members []*member
 	leader  *member
-	first   *member // who has been asked for something, and is served first
 	wire    bool
 	check   bool
 }
 
-// newMember continues from what storage holds, all of which has been applied.
-func newMember(id uint64, storage *raft.MemoryStorage) *member {
-	last, err := storage.LastIndex()
-	check(err)
-	settings := config(id, storage)
-	settings.Applied = last
-	node, err := raft.NewRawNode(settings)
-	check(err)
-	return &member{node: node, storage: storage, applied: last, compacted: firstIndex}
-}
-
-func newNodes(count int, wire, check bool) *nodes {
+func newNodes(count int, wire, isChecked bool) *nodes {
 	voters := upTo(count)
 	members := make([]*member, count)
 	for i, id := range voters {
-		members[i] = newMember(id, newStorage(voters))
+		storage := newStorage(voters)
+		node, err := raft.NewRawNode(config(id, storage))
+		check(err)
+		members[i] = &member{node: node, storage: storage, applied: firstIndex, compacted: firstIndex}
 	}
-	return nodesOf(members, wire, check)
-}
-
-func nodesOf(members []*member, wire, check bool) *nodes {
-	return &nodes{members: members, leader: members[0], first: members[0], wire: wire, check: check}
+	return &nodes{members: members, leader: members[0], wire: wire, check: isChecked}
 }
 
 func (n *nodes) elect() {
 	check(n.leader.node.Campaign())
 	n.pump()
-	n.checkLeader(n.leader)
-}
-
-func (n *nodes) checkLeader(m *member) {
-	require(m.node.BasicStatus().RaftState == raft.StateLeader, "the node that campaigned does not lead")
+	require(n.leader.node.BasicStatus().RaftState == raft.StateLeader, "the node that campaigned does not lead")
 }
 
 func (n *nodes) pump() {
-	n.serve(n.first)
+	n.serve(n.leader)
 	if n.wire {
 		n.pumpWire()
 	} else {
@@ -138,9 +120,6 @@ func (n *nodes) serve(one *member) {
 			for _, e := range ready.CommittedEntries {
 				one.digest = crc32.Update(one.digest, crc32.IEEETable, e.Data)
 			}
-		}
-		if len(ready.ReadStates) > 0 {
-			one.reads = append(one.reads, ready.ReadStates...)
 		}
 		one.node.Advance(ready)
 	}

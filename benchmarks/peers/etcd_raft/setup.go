@@ -44,6 +44,7 @@ func config(id uint64, storage raft.Storage) *raft.Config {
 		ID:                        id,
 		ElectionTick:              electionTick,
 		HeartbeatTick:             heartbeatTick,
+		Applied:                   firstIndex,
 		Storage:                   storage,
 		MaxSizePerMsg:             maxSizePerMsg,
 		MaxInflightMsgs:           maxInflight,

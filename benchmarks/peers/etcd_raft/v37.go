@@ -15,20 +15,8 @@ type (
 	entry   = *pb.Entry
 )
 
-func recipient(m message) uint64    { return m.GetTo() }
-func sender(m message) uint64       { return m.GetFrom() }
-func termOf(m message) uint64       { return m.GetTerm() }
-func indexOf(m message) uint64      { return m.GetIndex() }
-func kind(m message) pb.MessageType { return m.GetType() }
-func entryIndex(e entry) uint64     { return e.GetIndex() }
-
-func newMessage(kind pb.MessageType, to, from, term, index uint64) message {
-	return &pb.Message{Type: kind.Enum(), To: new(to), From: new(from), Term: new(term), Index: new(index)}
-}
-
-func newEntry(term, index uint64, data []byte) entry {
-	return &pb.Entry{Term: new(term), Index: new(index), Data: data}
-}
+func recipient(m message) uint64 { return m.GetTo() }
+func entryIndex(e entry) uint64  { return e.GetIndex() }
 
 func encode(m message) []byte {
 	data, err := proto.Marshal(m)
@@ -53,29 +41,6 @@ func newStorage(voters []uint64) *raft.MemoryStorage {
 	check(storage.ApplySnapshot(&pb.Snapshot{Metadata: &pb.SnapshotMetadata{
 		ConfState: &pb.ConfState{Voters: voters}, Index: new(uint64(firstIndex)), Term: new(uint64(1)),
 	}}))
-	setHardState(storage, 1, firstIndex)
+	check(storage.SetHardState(&pb.HardState{Term: new(uint64(1)), Vote: new(uint64(0)), Commit: new(uint64(firstIndex))}))
 	return storage
 }
-
-func setHardState(storage *raft.MemoryStorage, term, commit uint64) {
-	check(storage.SetHardState(&pb.HardState{Term: new(term), Vote: new(uint64(0)), Commit: new(commit)}))
-}
-
-func newAppend(entries []entry) message {
-	term, index := uint64(codecTerm), uint64(codecIndex)
-	return &pb.Message{
-		Type: pb.MsgApp.Enum(), To: new(uint64(2)), From: new(uint64(1)), Term: new(term), LogTerm: new(term),
-		Index: new(index), Commit: new(index), Entries: entries,
-	}
-}
-
-func fieldsOf(m message) int {
-	return int(m.GetType()) + int(m.GetTo()+m.GetFrom()+m.GetTerm()+m.GetLogTerm()+m.GetIndex()+m.GetCommit()) +
-		int(m.GetRejectHint()+m.GetVote()) + len(m.GetContext())
-}
-
-func fieldsOfEntry(e entry) int {
-	return int(e.GetType()) + int(e.GetTerm()+e.GetIndex()) + len(e.GetData())
-}
-
-func termOfNode(node *raft.RawNode) uint64 { return node.BasicStatus().HardState.GetTerm() }

@@ -3,5 +3,4 @@
 import runpy
 
 if __name__ == "__main__":
-    # By its installed name: the build of release 0.4 has compiled parts of the example only there.
     runpy.run_module("pyraft.examples.raftexample", run_name="__main__", alter_sys=True)

@@ -1,4 +1,4 @@
-//! What every workload is: built once, run for a number of operations, checked after each run.
+//! The clock, and the settings and payloads that all harnesses share.
 
 use raft::eraftpb::{ConfState, Snapshot};
 use raft::storage::MemStorage;
@@ -17,8 +17,6 @@ pub struct Counts {
     pub readies: usize,
     pub wire_bytes: usize,
     pub digest: u32,
-    /// Housekeeping within runs, which does not count.
-    pub paused: Clock,
 }
 
 /// Wall time and the time of all threads, in nanoseconds.
@@ -36,10 +34,6 @@ impl Clock {
     pub fn minus(self, other: Clock) -> Clock {
         Clock { wall: self.wall - other.wall, cpu: self.cpu - other.cpu }
     }
-
-    pub fn plus(self, other: Clock) -> Clock {
-        Clock { wall: self.wall + other.wall, cpu: self.cpu + other.cpu }
-    }
 }
 
 fn read_clock(id: libc::clockid_t) -> i64 {
@@ -48,17 +42,6 @@ fn read_clock(id: libc::clockid_t) -> i64 {
     let failed = unsafe { libc::clock_gettime(id, &mut time) };
     assert_eq!(failed, 0, "the clock cannot be read");
     time.tv_sec as i64 * 1_000_000_000 + time.tv_nsec as i64
-}
-
-/// A workload of one shape. What is wrong panics, and is answered as an error.
-pub trait Bench {
-    fn granularity(&self) -> usize {
-        1
-    }
-    fn settle(&mut self) {}
-    fn run(&mut self, operations: usize);
-    fn verify(&self);
-    fn counts(&self) -> Counts;
 }
 
 /// Named integers; what is not named is 0.
@@ -98,7 +81,7 @@ pub fn payloads(count: usize, size: usize) -> Vec<Vec<u8>> {
 }
 
 /// An empty log of a group whose members are known.
-pub fn storage_of(voters: &[u64]) -> MemStorage {
+fn storage_of(voters: &[u64]) -> MemStorage {
     let mut snapshot = Snapshot::default();
     let mut members = ConfState::default();
     members.set_voters(voters.to_vec());
@@ -118,13 +101,13 @@ pub struct Knobs {
     pub skip_bcast_commit: bool,
 }
 
-/// A node that continues from what `storage` holds up to `applied`.
-pub fn new_node(id: u64, storage: MemStorage, applied: u64, knobs: Knobs) -> RawNode<MemStorage> {
+/// A node of a new group of `voters`.
+pub fn new_node(id: u64, voters: &[u64], knobs: Knobs) -> RawNode<MemStorage> {
     let config = Config {
         id,
         election_tick: 10,
         heartbeat_tick: 1,
-        applied,
+        applied: FIRST_INDEX,
         max_size_per_msg: 1 << 20,
         max_inflight_msgs: MAX_INFLIGHT,
         max_uncommitted_size: 64 << 20,
@@ -132,5 +115,5 @@ pub fn new_node(id: u64, storage: MemStorage, applied: u64, knobs: Knobs) -> Raw
         skip_bcast_commit: knobs.skip_bcast_commit,
         ..Default::default()
     };
-    RawNode::new(&config, storage, &Logger::root(Discard, o!())).expect("a node")
+    RawNode::new(&config, storage_of(voters), &Logger::root(Discard, o!())).expect("a node")
 }

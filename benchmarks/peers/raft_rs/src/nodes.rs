@@ -3,27 +3,26 @@
 use protobuf::Message as _;
 use raft::eraftpb::{Entry, Message};
 use raft::storage::MemStorage;
-use raft::{GetEntriesContext, RawNode, ReadState, StateRole, Storage};
+use raft::{GetEntriesContext, RawNode, StateRole, Storage};
 
-use crate::bench::{new_node, storage_of, Counts, Knobs, COMPACTION_INTERVAL, FIRST_INDEX};
+use crate::bench::{new_node, Counts, Knobs, COMPACTION_INTERVAL, FIRST_INDEX};
+
+/// The position of the node that leads.
+pub const LEADER: usize = 0;
 
 /// One node, and what its application has seen.
 pub struct Member {
     pub node: RawNode<MemStorage>,
     inbox: Vec<Message>,
     wire_inbox: Vec<Vec<u8>>,
-    pub reads: Vec<ReadState>,
-    pub applied: u64,
-    pub compacted: u64,
+    applied: u64,
+    compacted: u64,
     digest: u32,
 }
 
 /// Nodes 1..n; node 1 is to lead.
 pub struct Nodes {
     pub members: Vec<Member>,
-    pub leader: usize,
-    /// Who has been asked for something, and is served first.
-    pub first: usize,
     wire: bool,
     check: bool,
     pub counts: Counts,
@@ -31,14 +30,12 @@ pub struct Nodes {
 }
 
 impl Member {
-    pub fn new(id: u64, storage: MemStorage, knobs: Knobs) -> Member {
-        let applied = storage.last_index().expect("last index");
+    fn new(id: u64, voters: &[u64], knobs: Knobs) -> Member {
         Member {
-            node: new_node(id, storage, applied, knobs),
+            node: new_node(id, voters, knobs),
             inbox: Vec::new(),
             wire_inbox: Vec::new(),
-            reads: Vec::new(),
-            applied,
+            applied: FIRST_INDEX,
             compacted: FIRST_INDEX,
             digest: 0,
         }
@@ -72,7 +69,6 @@ impl Member {
                 self.node.store().wl().set_hardstate(hard_state.clone());
             }
             outbox.append(&mut ready.take_persisted_messages());
-            self.reads.append(&mut ready.take_read_states());
             let mut light = self.node.advance(ready);
             if let Some(commit) = light.commit_index() {
                 self.node.store().wl().mut_hard_state().set_commit(commit);
@@ -89,28 +85,19 @@ impl Member {
 impl Nodes {
     pub fn new(count: usize, wire: bool, check: bool, knobs: Knobs) -> Nodes {
         let voters: Vec<u64> = (1..=count as u64).collect();
-        let members = voters.iter().map(|id| Member::new(*id, storage_of(&voters), knobs)).collect();
-        Nodes::of(members, wire, check)
-    }
-
-    pub fn of(members: Vec<Member>, wire: bool, check: bool) -> Nodes {
-        let counts = Counts::default();
-        Nodes { members, leader: 0, first: 0, wire, check, counts, outbox: Vec::new() }
+        let members = voters.iter().map(|id| Member::new(*id, &voters, knobs)).collect();
+        Nodes { members, wire, check, counts: Counts::default(), outbox: Vec::new() }
     }
 
     pub fn elect(&mut self) {
-        self.members[self.leader].node.campaign().expect("campaign");
+        self.members[LEADER].node.campaign().expect("campaign");
         self.pump();
-        self.check_leader();
-    }
-
-    pub fn check_leader(&self) {
-        let role = self.members[self.leader].node.raft.state;
+        let role = self.members[LEADER].node.raft.state;
         assert_eq!(role, StateRole::Leader, "the node that campaigned does not lead");
     }
 
     pub fn pump(&mut self) {
-        self.serve(self.first);
+        self.serve(LEADER);
         let mut moving = true;
         while moving {
             moving = false;
@@ -163,13 +150,12 @@ impl Nodes {
 
     /// Let a heartbeat carry the commit index, where appends alone have carried it.
     pub fn spread_commit(&mut self) {
-        let leader = self.leader;
-        self.members[leader].node.tick();
+        self.members[LEADER].node.tick();
         self.pump();
     }
 
     pub fn compact(&mut self) {
-        let leader = &self.members[self.leader];
+        let leader = &self.members[LEADER];
         if leader.applied - leader.compacted < COMPACTION_INTERVAL {
             return;
         }
@@ -180,7 +166,7 @@ impl Nodes {
     }
 
     pub fn digest(&self) -> u32 {
-        self.members[self.leader].digest
+        self.members[LEADER].digest
     }
 
     pub fn verify(&self, last: u64, payloads: &[Vec<u8>]) {

@@ -1,11 +1,11 @@
 //! Proposals to the leader of n nodes, in batches, until every node has applied them.
 
-use crate::bench::{payloads, Bench, Counts, Knobs, Shape, FIRST_INDEX, PAYLOADS};
-use crate::nodes::Nodes;
+use crate::bench::{payloads, Counts, Knobs, Shape, FIRST_INDEX, PAYLOADS};
+use crate::nodes::{Nodes, LEADER};
 
 pub struct Cluster {
     nodes: Nodes,
-    batch: usize,
+    pub batch: usize,
     waits_for_heartbeat: bool,
     payloads: Vec<Vec<u8>>,
     last_index: u64,
@@ -30,19 +30,13 @@ impl Cluster {
             last_payloads: 0,
         }
     }
-}
 
-impl Bench for Cluster {
-    fn granularity(&self) -> usize {
-        self.batch
-    }
-
-    fn run(&mut self, operations: usize) {
+    pub fn run(&mut self, operations: usize) {
         let nodes = &mut self.nodes;
         let mut left = operations;
         while left > 0 {
             for batch in self.payloads.chunks(self.batch) {
-                let node = &mut nodes.members[nodes.leader].node;
+                let node = &mut nodes.members[LEADER].node;
                 for payload in batch {
                     node.propose(Vec::new(), payload.clone()).expect("propose");
                 }
@@ -61,11 +55,11 @@ impl Bench for Cluster {
         self.last_payloads = if operations % PAYLOADS == 0 { PAYLOADS } else { operations % PAYLOADS };
     }
 
-    fn verify(&self) {
+    pub fn verify(&self) {
         self.nodes.verify(self.last_index, &self.payloads[..self.last_payloads]);
     }
 
-    fn counts(&self) -> Counts {
+    pub fn counts(&self) -> Counts {
         Counts { digest: self.nodes.digest(), ..self.nodes.counts }
     }
 }
