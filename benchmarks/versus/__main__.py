@@ -1,4 +1,4 @@
-"""Three durable nodes beside etcd, dragonboat and hashicorp/raft, in turn. benchmarks/README.md has the method."""
+"""Three durable nodes beside etcd, dragonboat, hashicorp/raft and PySyncObj. benchmarks/README.md has the method."""
 
 from __future__ import annotations
 

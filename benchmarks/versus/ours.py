@@ -16,7 +16,7 @@ from benchmarks.engines import built_there
 from benchmarks.versus.asking import ask
 from benchmarks.versus.cluster import Command, Place
 
-_PROGRAMS: Final = Path(__file__).with_name("nodes")
+PROGRAMS: Final = Path(__file__).with_name("nodes")
 _IS_COMPILED: Final = "import pyraft; print(pyraft.COMPILED)"
 
 
@@ -30,14 +30,14 @@ class Build:
         self.title = "compiled, with the extra fast" if compiled else "all interpreted"
         self._is_compiled = compiled
         self._find = find
-        self._wrapper = (str(_PROGRAMS / "sampler.py"),) if sampled else ()
+        self._wrapper = (str(PROGRAMS / "sampler.py"),) if sampled else ()
         self._environment: dict[str, str] = {}
 
     def make(self) -> None:
         """Find or compile the modules, once. Raises NotBuiltError."""
         if self._environment:
             return
-        environment = {"PYTHONPATH": os.pathsep.join(map(str, (*self._find(), _PROGRAMS)))}  # for `key_loads`
+        environment = {"PYTHONPATH": os.pathsep.join(map(str, (*self._find(), PROGRAMS)))}  # for `key_loads`
         command = [sys.executable, "-P", "-c", _IS_COMPILED]
         probe = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
         if probe.stdout.strip() != str(self._is_compiled):
@@ -47,7 +47,7 @@ class Build:
     def command(self, program: str, *arguments: str) -> Command:
         """Return how a file of `nodes/` is run with these modules. Raises NotBuiltError."""
         self.make()
-        return Command((sys.executable, "-P", *self._wrapper, str(_PROGRAMS / program), *arguments), self._environment)
+        return Command((sys.executable, "-P", *self._wrapper, str(PROGRAMS / program), *arguments), self._environment)
 
 
 def checkout_path(text: str) -> Path:

@@ -160,6 +160,7 @@ ROWS: Final = (
     _cost(GRANT, 16),
     *_rows("host", "dragonboat", "propose", {1: 1.5, 16: 1.6, 256: 1.3, 1024: 1.0}),
     *_rows("host", "hashicorp", "propose", {1: 1.4, 16: 3.0, 256: 1.7, 1024: 1.2}),
+    *_rows("host", "PySyncObj", "propose", dict.fromkeys((1, 256))),
     Row(Load("host", "propose_all", 1024), Load("dragonboat", "propose", 1024), 1.1),
     *_latencies("host", "dragonboat", 5000, {}),
     *_rows("own_loop", "dragonboat", "propose", {1: 0.9, 16: 1.0, 256: 1.0, 1024: 0.9}),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 import subprocess
+import sys
 from collections.abc import Callable, Mapping
 from dataclasses import asdict, dataclass, replace
 from typing import Any, Final, cast
@@ -13,11 +14,12 @@ from benchmarks import builds
 from benchmarks.versus.asking import ask
 from benchmarks.versus.cluster import ClusterError, Command, Nodes, Place
 from benchmarks.versus.etcd import Etcd, has_key
-from benchmarks.versus.ours import Build, Raftexample
+from benchmarks.versus.ours import PROGRAMS, Build, Raftexample
 
 _TIMEOUT_SECONDS: Final = 90.0
 _HOST: Final = "pyraft.host, built as raftexample, with the default garbage collector"
 _OWN_LOOP: Final = "the node of examples/own_loop, built as raftexample, with a request id for each write"
+_PYSYNCOBJ: Final = "PySyncObj 0.3.17, with a journal that it does not sync"
 _COUNTING: Final = "own_loop with a store that only counts"
 
 
@@ -150,6 +152,10 @@ def _go_program(name: str) -> Callable[[], Command]:
     return lambda: Command((str(builds.go_peer(name)),))
 
 
+def _python_program(name: str) -> Command:
+    return Command((sys.executable, str(PROGRAMS / name)))
+
+
 def our_sides(build: Build) -> dict[str, Side]:
     """Return our sides on a build, by name."""
     store = Raftexample(build)
@@ -183,4 +189,5 @@ def peers() -> dict[str, Side]:
         ),
         "dragonboat": _library("dragonboat 3.3.8, without sessions", _go_program("dragonboat")),
         "hashicorp": Side(Library("hashicorp/raft 1.7.2 on BoltDB", _go_program("hashicorp")), _within),
+        "PySyncObj": Side(Library(_PYSYNCOBJ, lambda: _python_program("pysyncobj_node.py")), _within),
     }

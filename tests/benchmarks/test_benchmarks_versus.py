@@ -23,7 +23,7 @@ from benchmarks.versus.ours import Build
 from benchmarks.versus.profile import package_shares, read_stacks, shares
 from benchmarks.versus.results import Result, Run, Sample
 from benchmarks.versus.rows import DELETE, FAILOVER, GRANT, PERCENTILES, RESTART, ROWS, Load
-from benchmarks.versus.sides import Side, client_address, our_sides
+from benchmarks.versus.sides import Side, client_address, our_sides, peers
 from pyraft import COMPILED
 
 needs_nodes = pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
@@ -336,6 +336,15 @@ def test_measure_returns_a_sample_per_propose_workload_and_raises_if_the_client_
 def test_benchmark_of_the_own_loop_example_measures_a_positive_proposal_rate():
     load = Load("own_loop counting", "propose", 4)
     assert measure(as_imported_here(load.side), [load], 0.2, lambda _: None)[load].figure > 0
+
+
+@pytest.mark.long
+@needs_nodes
+def test_pysyncobj_applies_each_request_that_it_answers_to_a_lone_caller_and_to_many():
+    pytest.importorskip("pysyncobj")
+    loads = [row.theirs for row in ROWS if row.theirs.side == "PySyncObj"]
+    samples = measure(peers()["PySyncObj"], loads, 0.2, lambda _: None)
+    assert {load.clients: sample.microseconds > 0 for load, sample in samples.items()} == {1: True, 256: True}
 
 
 @pytest.mark.long
