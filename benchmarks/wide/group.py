@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
-from typing import Final
+from typing import Any, Final
 
 from benchmarks.wide.use import VALUE, Baseline, Stopwatch, expect
 from benchmarks.workloads.bench import storage_of
@@ -12,12 +12,14 @@ from pyraft import Config, NodeProxy, RawNode
 
 
 class Group:
-    """Nodes 1 to `size`, of which node 1 is made by `first`, and leads."""
+    """Nodes 1 to `size`, of which node 1 is made by `first`, and leads. `options` are those of `Config`."""
 
-    def __init__(self, size: int = 3, first: Callable[[Config], RawNode | NodeProxy] = RawNode) -> None:
+    def __init__(self, size: int = 3, first: Callable[[Config], RawNode | NodeProxy] = RawNode, **options: Any) -> None:
         ids = list(range(1, size + 1))
         self.logs = {id: storage_of(ids) for id in ids}
-        self.nodes = {id: (first if id == 1 else RawNode)(Config(id=id, storage=self.logs[id])) for id in ids}
+        self.nodes = {
+            id: (first if id == 1 else RawNode)(Config(id=id, storage=self.logs[id], **options)) for id in ids
+        }
         self.cut_off: set[int] = set()
         """The nodes to which messages are lost."""
         self.applied: Counter[int] = Counter()

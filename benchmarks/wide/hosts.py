@@ -32,10 +32,11 @@ class Values:
         self.values = [data[first : first + len(VALUE)] for first in range(0, len(data), len(VALUE))]
 
 
-def alone(folder: Path | None = None) -> HostOptions:
-    """Return the options of a cluster's only node."""
-    directory = (folder or new_folder()) / "data"
-    return HostOptions(cluster="wide", node=1, founders={1: "127.0.0.1:1"}, listen="127.0.0.1:0", data_dir=directory)
+def alone(folder: Path | None = None, *, log: str = "", address: str = "") -> HostOptions:
+    """Return the options of a cluster's only node. Others can reach it if it has an `address`."""
+    founders, directory = {1: address or "127.0.0.1:1"}, (folder or new_folder()) / "data"
+    listen = address or "127.0.0.1:0"
+    return HostOptions(cluster="wide", node=1, founders=founders, listen=listen, data_dir=directory, log=log)
 
 
 async def _proposals(count: int) -> float:

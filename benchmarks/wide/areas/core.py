@@ -25,14 +25,28 @@ def _followers(count: int) -> float:
     return watch.per(_TIMES * count)
 
 
-def _transfers(count: int) -> float:
-    group, moves = Group(count + 1), [(1, 2), (2, 1)] * 5
+def _new_leaders(count: int, *, by_transfer: bool) -> float:
+    group, moves = Group(count + 1, check_quorum=by_transfer), [(1, 2), (2, 1)] * 5
     watch = Stopwatch()
     for old, new in moves:
-        group.nodes[old].transfer_leader(new)
+        if by_transfer:
+            group.nodes[old].transfer_leader(new)
+        else:
+            group.nodes[new].campaign()
         group.run()
         expect(group.nodes[3].basic_status().soft_state.leader, new)
     return watch.per(len(moves) * count)
+
+
+def _idle_groups(count: int) -> float:
+    loop, ticks = ReadyLoop(), 5
+    leaders = [LoopedGroup(loop, 3).driven[0] for _ in range(count)]
+    sent, watch = leaders[-1].sent, Stopwatch()
+    for _ in range(ticks):
+        loop.tick()
+        loop.run()
+    expect(leaders[-1].sent - sent, 2 * ticks)
+    return watch.per(ticks * count)
 
 
 def _status(count: int) -> float:
@@ -151,7 +165,9 @@ def uses() -> Iterator[Use]:
     """Yield what grows with the members, with the log, and with the requests that wait."""
     for name, item, size, load in (
         ("a write", "follower", 4, _followers),
-        ("a transfer of leadership", "follower", 4, _transfers),
+        ("a transfer of leadership", "follower", 4, partial(_new_leaders, by_transfer=True)),
+        ("an election", "follower", 4, partial(_new_leaders, by_transfer=False)),
+        ("a tick of idle groups", "group", 100, _idle_groups),
         ("status", "follower", 4, _status),
         ("a write after a long log", "write", 10_000, _after_long_log),
         ("a burst at the leader", "write", 1500, partial(_burst, 1)),

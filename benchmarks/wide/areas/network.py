@@ -98,6 +98,15 @@ async def _snapshot(kib: int) -> float:
             return watch.per(kib)
 
 
+async def _hand_over(count: int) -> float:
+    async with _group() as (leader, follower, _):
+        watch = Stopwatch()
+        writes = [follower.requests.submit(VALUE, repeatable=True) for _ in range(count)]
+        await asyncio.gather(leader.requests.hand_over(), *writes)
+        expect(leader.raft.basic_status().soft_state.leader != 1, True)
+        return watch.per(count)
+
+
 async def _streams(data: bytes, times: int, items: int) -> float:
     """Send `data` so many `times`, each time to two receivers that acknowledge it."""
 
@@ -148,6 +157,7 @@ def uses() -> Iterator[Use]:
         ("a burst at a follower", "write", 1000, _load(_at_once, small, at=1), few),
         ("a burst of reads at the leader", "read", 1000, _load(_at_once, _read), few),
         ("a burst of reads at a follower", "read", 1000, _load(_at_once, _read, at=1), few),
+        ("a burst during a change of leader", "write", 1000, _load(_hand_over), few),
         ("writes of 1 MB", "write", 3, _load(_in_turn, large), many),
         ("writes of 1 MB with a Secret", "write", 3, _load(_in_turn, large, has_secret=True), many),
         ("a burst of writes of 1 MB", "write", 3, _load(_at_once, large), many),

@@ -115,6 +115,11 @@ async def _scan(app: Service, size: int) -> int:
     return size
 
 
+async def _snapshot(app: Service, size: int) -> int:
+    await app.node.group.snapshot()
+    return size
+
+
 async def _lock(app: Service, name: str) -> None:
     async with app.lock(name):
         pass
@@ -167,6 +172,7 @@ def uses() -> Iterator[Use]:
         ("a prefix of a table", "call", 2000, partial(_in_turn, lambda app, key: app.table(_BOOKS).items(key)), book),
         ("a whole table", "record", 900, _scan, book),
         ("a whole table with an unknown field", "record", 900, _scan, book | {"isbn": ""}),
+        ("a snapshot", "record", 2000, _snapshot, book),
         ("a blocking client's get", "call", 50, _blocking_client, book),
         ("a transaction that reads", "record", 80, partial(_transaction, _get), book),
         ("a transaction that changes", "record", 80, partial(_transaction, _change), book),

@@ -9,8 +9,12 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+from msgspec import msgpack
+
 from benchmarks.wide.use import VALUE, Baseline, Stopwatch, Use, expect, new_folder
 from examples.file_storage import FileStorage
+from examples.own_loop.pieces import encode_in_pieces
+from examples.own_loop.store import Store
 from pyraft import Ready
 from pyraft.io import SqliteStorage
 from raftpb import ConfState, Entry, HardState
@@ -106,8 +110,15 @@ def _open(open_log: Open, count: int) -> float:
         return watch.per(count)
 
 
+def _encode_store(encode: Callable[[Any], object], keys: int) -> float:
+    store = Store({number.to_bytes(8): VALUE for number in range(keys)})
+    watch = Stopwatch()
+    encode(store.copy())
+    return watch.per(keys)
+
+
 def uses() -> Iterator[Use]:
-    """Yield each call of each log."""
+    """Yield each call of each log, and the snapshot of own_loop's store."""
     calls: list[tuple[str, str, int, Callable[[Open, int], float]]] = [
         ("append singly", "entry", 40, _append),
         ("append in batches of 64", "entry", 1280, partial(_append, together=64)),
@@ -121,3 +132,6 @@ def uses() -> Iterator[Use]:
         for name, item, size, call in calls:
             table = Baseline("a list" if call is _read else "sqlite3", partial(call, _Table), is_peer=call is not _read)
             yield Use(f"{log.__name__}: {name}", item, size, partial(call, log), table)
+    in_pieces = partial(_encode_store, lambda state: list(encode_in_pieces(state)))
+    at_once = Baseline("msgpack", partial(_encode_store, msgpack.encode), is_peer=True)
+    yield Use("own_loop: encode a snapshot", "key", 20_000, in_pieces, at_once)
