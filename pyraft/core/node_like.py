@@ -124,8 +124,8 @@ class NodeLike(Protocol):
     def apply_conf_change(self, change: AnyConfChange | None) -> ConfState:
         """Make a committed membership change take effect on this node. Call it when you apply the change's entry.
 
-        If your application rejects the change, skip this call. The node then logs a warning, which you can ignore.
-        Never skip the end of a joint configuration, which the leader would propose again without end.
+        If your application rejects the change, pass `ConfChange(node_id=0)` in its place, on every node.
+        Never reject the end of a joint configuration, which the leader would propose again without end.
 
         If a snapshot has arrived but is not on disk yet, the node keeps using the snapshot's configuration. This call
         still returns the configuration that results from your entry. Once the snapshot is on disk, skip all entries
@@ -221,7 +221,7 @@ class NodeLike(Protocol):
             peers: All initial members. The list must be the same on each of them.
 
         Raises:
-            MisuseError: The list is empty, a peer is invalid or listed twice, or the storage is not empty.
+            MisuseError: The list lacks this node, a peer is invalid or listed twice, or the storage is not empty.
             TypeError: An item of the list is not a `Peer`.
         """
         ...

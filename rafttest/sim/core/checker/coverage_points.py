@@ -53,7 +53,7 @@ COVERAGE_POINTS: Final[Mapping[str, str]] = {
     "votes received twice": "a copy of a vote reaches the candidate",
     "votes for an earlier life": "a vote for a request that was made before a crash arrives after it",
     # flow control
-    "appends of several proposals": "with `batch_append`",
+    "appends of several proposals": "with `batch_append` or `lazy_appends`",
     "acknowledgements of an earlier term": "a MsgAppResp reaches a leader of a later term",
     "probe to replicate after a heartbeat": "the answer to a heartbeat woke a flow whose probe was lost",
     "replicate to probe by a rejection": "an append was refused in the middle of a stream",
