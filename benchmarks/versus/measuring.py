@@ -14,7 +14,7 @@ from typing import Final
 
 from benchmarks.versus.cluster import Cluster, ClusterError, Command, Place
 from benchmarks.versus.results import Sample
-from benchmarks.versus.rows import DELETE, FAILOVER, GRANT, RESTART, Load
+from benchmarks.versus.rows import CALLS, COSTS, DELETE, FAILOVER, FLEET, GRANT, RESTART, Load
 from benchmarks.versus.sides import Answer, Job, Side, client_address
 
 LATENCY_TIMES: Final = 6
@@ -33,7 +33,7 @@ _POLL_SECONDS: Final = 0.005
 
 def by_cluster(loads: Sequence[Load]) -> list[list[Load]]:
     """Return the loads of one side in lists that can share a cluster. A load that spoils the cluster comes last."""
-    ordered = sorted(loads, key=lambda load: (load.setup, load.kind in (FAILOVER, DELETE, GRANT)))
+    ordered = sorted(loads, key=lambda load: (load.setup, load.kind in (FAILOVER, DELETE, GRANT, FLEET)))
     return [list(same) for _, same in groupby(ordered, key=lambda load: load.setup)]
 
 
@@ -78,7 +78,7 @@ def measure(side: Side, loads: Sequence[Load], seconds: float, step: Callable[[s
                 run = {FAILOVER: _failover, RESTART: _restart}.get(load.kind, steady)
                 answers[job] = run(side, cluster, load, job)
             answer = answers[job]
-            figure = answer["microseconds" if load.is_cost else load.kind if load.is_time else "a_second"]
+            figure = answer["microseconds" if load.kind in COSTS else load.kind if load.is_time else "a_second"]
             samples[load] = Sample(figure, answer.get("microseconds"), answer.get("snapshots"))
     return samples
 
@@ -86,7 +86,7 @@ def measure(side: Side, loads: Sequence[Load], seconds: float, step: Callable[[s
 def steady(side: Side, cluster: Cluster, load: Load, job: Job) -> Answer:
     """Put a job on its node. Add to its answer the `microseconds` for a request, and at a fixed rate the `snapshots`.
 
-    For a cost, the client takes the `microseconds` itself, without its preparations. Raises ClusterError, OSError.
+    For one of COSTS, the client takes the `microseconds`, without its preparations. Raises ClusterError, OSError.
     """
 
     def used() -> float:
@@ -112,7 +112,7 @@ def steady(side: Side, cluster: Cluster, load: Load, job: Job) -> Answer:
         answer = _run_job(side, load, follower if job.at_follower else leader, job)
         snapshots = made() - made_before
         list(asked)  # raises what they have raised
-    if cluster.leader(side.nodes.leader) != leader.id:
+    if load.kind not in CALLS and cluster.leader(side.nodes.leader) != leader.id:  # A caller pays the same at any node.
         raise ClusterError(f"{load.side}: another node was elected meanwhile")
     if load.forces_snapshots and not snapshots:
         raise ClusterError(f"{load.side}: the leader made no snapshot meanwhile")

@@ -15,7 +15,8 @@ RESTART: Final = "restart"
 DELETE: Final = "delete"
 """A kind of load that uses up the cluster's keys."""
 GRANT: Final = "grant"
-"""A kind of load that leaves many leases behind."""
+FLEET: Final = "fleet"
+"""Kinds of load that leave many leases behind."""
 COSTS: Final = {
     "expire": "expiring {batch:,} keys, {each:,} to a lease",
     "delete_prefix": "deleting a prefix of {batch:,} keys",
@@ -23,12 +24,16 @@ COSTS: Final = {
     "watched_write": "a write that {watches:,} watches show, {clients} clients",
     "awaited_write": "a write that {watches:,} watches show before the next",
     "renew": "renewing a lease, {clients} clients",
+    FLEET: "renewing a lease in a fleet of {leases:,}",
     GRANT: "granting a lease, {clients} clients",
 }
 """Kinds of load whose figure is the processor time of the nodes for one operation, each with its label."""
+CALLS: Final = {"call_get": "get", "call_put": "put", "call_items": "items of {keys:,} keys", "call_lock": "a lock"}
+"""The same for the processor time of a Python client's process."""
 BEFORE: Final = " before"
 """Ends the name of a side of ours that runs another checkout."""
 _KEYS: Final = 50_000
+_LISTED_KEYS: Final = 20_000
 
 
 @dataclass(frozen=True)
@@ -49,14 +54,14 @@ class Load:
     batch: int = 0
     """For a cost: the keys that one operation removes."""
     leases: int = 0
-    """For an expiry: the leases over which those keys are spread."""
+    """For an expiry: the leases over which those keys are spread. For a fleet: those that are held."""
     watches: int = 0
     """For a cost: the watches that are open meanwhile."""
 
     @property
     def is_cost(self) -> bool:
-        """True if its kind is one of COSTS."""
-        return self.kind in COSTS
+        """True if its kind is one of COSTS or CALLS."""
+        return self.kind in COSTS or self.kind in CALLS
 
     @property
     def is_time(self) -> bool:
@@ -82,6 +87,8 @@ class Load:
     @property
     def label(self) -> str:
         """Its name, without the side."""
+        if self.kind in CALLS:
+            return f"caller's cost of {CALLS[self.kind].format(keys=self.keys)}, by {self.clients}"
         if self.is_cost:
             return "cost of " + COSTS[self.kind].format(**asdict(self), each=self.batch // max(1, self.leases))
         if self.kind == FAILOVER:
@@ -136,6 +143,8 @@ def _cost(kind: str, clients: int = 1, *, batch: int = 0, leases: int = 0, watch
     return Row(load, replace(load, side="etcd"), 0.5)
 
 
+_HOLDERS: Final = Load("Cluster", FLEET, 1, keys=_LISTED_KEYS, leases=3000)
+
 ROWS: Final = (
     *_rows("raftexample", "etcd", "put", {1: 1.2, 16: 1.6, 64: 1.8, 256: 1.9}),
     *_rows("raftexample", "etcd", "get", {1: 1.6, 64: 1.6}),
@@ -158,6 +167,11 @@ ROWS: Final = (
     _cost("awaited_write", watches=1000),
     _cost("renew", 16),
     _cost(GRANT, 16),
+    *_rows("Cluster", "aetcd", "call_get", {1: 1.0, 64: 1.0}, keys=_LISTED_KEYS),
+    *_rows("Cluster", "aetcd", "call_put", {1: 1.0, 64: 1.0}, keys=_LISTED_KEYS),
+    *_rows("Cluster", "aetcd", "call_items", {1: 3.0, 64: 3.0}, keys=_LISTED_KEYS),
+    *_rows("Cluster", "aetcd", "call_lock", {1: None, 64: None}, keys=_LISTED_KEYS),
+    Row(_HOLDERS, replace(_HOLDERS, side="aetcd"), 0.6),
     *_rows("host", "dragonboat", "propose", {1: 1.5, 16: 1.6, 256: 1.3, 1024: 1.0}),
     *_rows("host", "hashicorp", "propose", {1: 1.4, 16: 3.0, 256: 1.7, 1024: 1.2}),
     *_rows("host", "PySyncObj", "propose", dict.fromkeys((1, 256))),
@@ -172,5 +186,5 @@ ROWS: Final = (
 
 def rows_beside_before() -> list[Row]:
     """Return a row for each load of ours, beside the same load on another checkout."""
-    loads = dict.fromkeys(row.ours for row in ROWS)
+    loads = dict.fromkeys(row.ours for row in ROWS if row.ours.kind != "call_lock")  # 0.19 has no locks.
     return [Row(load, replace(load, side=load.side + BEFORE), None) for load in loads]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import subprocess
 import sys
@@ -126,16 +127,25 @@ def _metrics(place: Place) -> Mapping[str, int]:
     return cast(Mapping[str, int], ask(place.client, "/figures"))
 
 
-def _by_go_client(module: str) -> Callable[[Place, Job], Answer]:
+def _by_client(program: Callable[[], Command]) -> Callable[[Place, Job], Answer]:
     def load(place: Place, job: Job) -> Answer:
-        command = [str(builds.go_peer(module)), client_address(place), json.dumps(asdict(job))]
+        client = program()
+        command = [*client.arguments, client_address(place), json.dumps(asdict(job))]
+        environment, seconds = {**os.environ, **client.environment}, job.seconds + _TIMEOUT_SECONDS
         try:
-            done = subprocess.run(command, capture_output=True, timeout=job.seconds + _TIMEOUT_SECONDS, check=True)
+            done = subprocess.run(command, env=environment, capture_output=True, timeout=seconds, check=True)
         except subprocess.SubprocessError as error:
-            raise ClusterError(f"the client has failed: {getattr(error, 'stderr', error)!r:.500}") from None
+            raise ClusterError(f"the client has failed: {repr(getattr(error, 'stderr', error))[-500:]}") from None
         return cast(Answer, json.loads(done.stdout))
 
     return load
+
+
+def _with_caller(store: Side, program: Callable[[], Command]) -> Side:
+    """Return a store's side with a Python client. Go's still writes the first keys, which is quicker."""
+    return replace(
+        store, load=lambda place, job: (store.load if job.kind == "fill" else _by_client(program))(place, job)
+    )
 
 
 def _library(title: str, program: Callable[[], Command]) -> Side:
@@ -152,23 +162,25 @@ def _go_program(name: str) -> Callable[[], Command]:
     return lambda: Command((str(builds.go_peer(name)),))
 
 
-def _python_program(name: str) -> Command:
-    return Command((sys.executable, str(PROGRAMS / name)))
+def _python_program(name: str, *arguments: str) -> Callable[[], Command]:
+    return lambda: Command((sys.executable, str(PROGRAMS / name), *arguments))
 
 
 def our_sides(build: Build) -> dict[str, Side]:
     """Return our sides on a build, by name."""
     store = Raftexample(build)
+    raftexample = Side(
+        store,
+        _by_client(_go_program("http_client")),
+        snapshots=_counter("/-/metrics", "raftexample_snapshots_made_total"),
+        make_snapshot=_make_snapshot,
+        figures=store.figures,
+        has_key=lambda place, key: bool(ask(place.client, f"/{key}")),
+        client="http_client",
+    )
     return {
-        "raftexample": Side(
-            store,
-            _by_go_client("http_client"),
-            snapshots=_counter("/-/metrics", "raftexample_snapshots_made_total"),
-            make_snapshot=_make_snapshot,
-            figures=store.figures,
-            has_key=lambda place, key: bool(ask(place.client, f"/{key}")),
-            client="http_client",
-        ),
+        "raftexample": raftexample,
+        "Cluster": _with_caller(raftexample, lambda: build.command("caller.py", "Cluster")),
         "host": replace(_library(_HOST, lambda: build.command("library_node.py")), figures=_metrics),
         "own_loop": _library(_OWN_LOOP, lambda: build.command("own_loop_node.py")),
         "own_loop counting": Side(
@@ -179,15 +191,17 @@ def our_sides(build: Build) -> dict[str, Side]:
 
 def peers() -> dict[str, Side]:
     """Return the other projects' sides by name."""
+    etcd = Side(
+        Etcd(),
+        _by_client(_go_program("etcd")),
+        snapshots=_counter("/metrics", "etcd_debugging_snap_save_total_duration_seconds_count"),
+        flags_for_keys=lambda writes: (f"--snapshot-count={writes}",),
+        has_key=has_key,
+    )
     return {
-        "etcd": Side(
-            Etcd(),
-            _by_go_client("etcd"),
-            snapshots=_counter("/metrics", "etcd_debugging_snap_save_total_duration_seconds_count"),
-            flags_for_keys=lambda writes: (f"--snapshot-count={writes}",),
-            has_key=has_key,
-        ),
+        "etcd": etcd,
+        "aetcd": _with_caller(etcd, _python_program("caller.py", "aetcd")),
         "dragonboat": _library("dragonboat 3.3.8, without sessions", _go_program("dragonboat")),
         "hashicorp": Side(Library("hashicorp/raft 1.7.2 on BoltDB", _go_program("hashicorp")), _within),
-        "PySyncObj": Side(Library(_PYSYNCOBJ, lambda: _python_program("pysyncobj_node.py")), _within),
+        "PySyncObj": Side(Library(_PYSYNCOBJ, _python_program("pysyncobj_node.py")), _within),
     }

@@ -126,6 +126,18 @@ def test_cost_is_what_the_client_has_read_from_the_processes_of_all_nodes():
     assert measure(side, [load], 0.05, lambda _: None)[load] == Sample(42, 42)
 
 
+@pytest.mark.long
+@needs_nodes
+def test_python_client_reports_its_own_cost_of_each_call_and_that_of_the_nodes_for_a_fleet():
+    side = as_imported_here("Cluster")
+    loads = [
+        replace(row.ours, keys=0, leases=20) for row in ROWS if row.theirs.side == "aetcd" and row.ours.clients == 1
+    ]
+    *calls, fleet = measure(side, loads, 0.05, lambda _: None).values()
+    assert [0 < one.figure != one.microseconds for one in calls] == [True] * 4
+    assert 0 < fleet.figure == fleet.microseconds
+
+
 def test_benchmark_workloads_with_equal_settings_share_a_cluster_and_the_failover_workload_runs_last():
     kill, p99 = Load("etcd", FAILOVER, 1, keys=9), Load("etcd", "p99", 0, keys=9, rate=2)
     put, get = Load("etcd", "put", 1), Load("etcd", "get", 1)
