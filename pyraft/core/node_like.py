@@ -44,7 +44,8 @@ class NodeLike(Protocol):
         """Tell the node that you have persisted, sent and applied everything in the last Ready.
 
         Raises:
-            MisuseError: No Ready is waiting to be confirmed, or `Config.async_storage_writes` is set.
+            MisuseError: No Ready is waiting to be confirmed, or `Config.async_storage_writes` is set. Or you have not
+                saved the Ready, or not passed its membership changes to `apply_conf_change`.
         """
         ...
 
@@ -84,7 +85,8 @@ class NodeLike(Protocol):
 
         Raises:
             StepError: `m` is not such a response. The node is unchanged.
-            MisuseError: `Config.async_storage_writes` is not set.
+            MisuseError: `Config.async_storage_writes` is not set, or `m` confirms a write that you have not saved, or
+                membership changes that you have not passed to `apply_conf_change`.
         """
         ...
 

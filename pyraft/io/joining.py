@@ -1,4 +1,4 @@
-"""Merges outgoing messages, since a node produces one append per proposal and one response per append."""
+"""Merges outgoing messages, since a node answers each append, and a leader may send one for each answer."""
 
 from __future__ import annotations
 

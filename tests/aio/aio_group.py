@@ -25,6 +25,7 @@ from pyraft import (
     Storage,
 )
 from pyraft.aio import Node, NodeStoppedError, start_node
+from pyraft.io.nodes import storage_of
 from raftpb import EntryType, decode_change, decode_message, encode_message
 from raftpb.message import ConfState, Entry, Message
 
@@ -57,8 +58,9 @@ def apply_changes(node: Node, entries: list[Entry]) -> None:
 
 
 async def take(node: Node) -> Ready:
-    """Take a Ready and apply its membership changes, without `advance`."""
+    """Take a Ready, save it and apply its membership changes, without `advance`."""
     ready = await node.ready()
+    keep(storage_of(node), ready)
     apply_changes(node, ready.committed_entries)
     return ready
 

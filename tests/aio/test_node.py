@@ -29,6 +29,7 @@ from pyraft import (
     TransferRefusal,
 )
 from pyraft.aio import Node, NodeStoppedError, join_node, restart_node, start_node
+from pyraft.io.nodes import storage_of
 from raftpb import EntryType, decode_change, encode_conf_change
 from raftpb.confchange import ConfChange
 from raftpb.enums import (
@@ -132,13 +133,13 @@ def test_next_ready_waits_for_advance_and_batches_pending_proposals() -> None:
     async def scenario() -> None:
         storage = MemoryStorage()
         node = start_node(config_of(1, storage), [Peer(1)])
-        keep(storage, await take(node))
+        await take(node)
         node.advance()
         node.campaign()
         while node.status().soft_state.role is not Role.StateLeader:
             keep(storage, await node.ready())
             node.advance()
-        await node.ready()
+        await take(node)
         waiting = asyncio.create_task(node.ready())
         await node.propose(b"one")
         await settle()
@@ -304,6 +305,9 @@ def test_calls_that_prove_a_mistake_are_refused_and_leave_the_node_usable() -> N
         with pytest.raises(MisuseError, match="apply_conf_change"):
             node.advance()
         apply_changes(node, first.committed_entries)
+        with pytest.raises(MisuseError, match="confirmed as saved"):
+            node.advance()
+        keep(storage_of(node), first)
         node.advance()
         with pytest.raises(MisuseError, match="no committed membership change"):
             node.apply_conf_change(ConfChange(REMOVE_NODE, 2))

@@ -8,7 +8,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 import pytest
-from aio_group import Group, config_of, group_of, settle, take
+from aio_group import Group, config_of, group_of, keep, settle, take
 from virtual_time import run
 
 from pyraft import (
@@ -20,6 +20,7 @@ from pyraft import (
     ReadState,
 )
 from pyraft.aio import Node, join_node, start_node
+from pyraft.io.nodes import storage_of
 from raftpb import EntryType, encode_conf_change
 from raftpb.confchange import ConfChange
 from raftpb.enums import ADD_NODE, MSG_APP, MSG_HEARTBEAT, MSG_PROP, REMOVE_NODE
@@ -236,7 +237,7 @@ def test_a_removed_node_takes_no_proposals_until_it_is_added_again(caplog: pytes
         await take(node)
         node.advance()
         await node.step(committing(1, (1, 3), ConfChange(REMOVE_NODE, 1), ConfChange(ADD_NODE, 1)))
-        await node.ready()
+        keep(storage_of(node), await node.ready())
         await node.propose(b"a member's")
         node.apply_conf_change(ConfChange(REMOVE_NODE, 1))
         assert "removed from its group" in caplog.text

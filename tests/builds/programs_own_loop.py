@@ -1,13 +1,15 @@
 """Programs on `pyraft.aio` and `pyraft.io`."""
 
 import asyncio
+import json
 from random import Random
 
 from programs_core import ADD_LEARNER, lead
 
 from pyraft import Config, MemoryStorage, Peer, RawNode, Ready, SnapshotStatus, aio
 from pyraft.io import Requests, SqliteStorage, Transport
-from raftpb import ConfChange, ConfState, EntryType, Message, MessageType, decode_change
+from pyraft.io.requests.stored import TAG_BYTES, tagged
+from raftpb import ConfChange, ConfState, Entry, EntryType, Message, MessageType, decode_change
 
 
 def config_of(id, storage, **more):
@@ -156,4 +158,11 @@ async def await_requests(trial):
             return min(done, key=tasks.index).result()
 
 
-PROGRAMS = (call_a_node, write_asynchronously, keep_a_log, carry_messages, save_and_send, await_requests)
+def recover(trial):
+    commands = trial.call(Requests.commands, Entry(data=tagged(bytes(TAG_BYTES), b"[1]")), json.loads)
+    with SqliteStorage(":memory:") as storage:
+        trial.call(Requests.seed, storage, 1, "127.0.0.1:7001", lambda members: json.dumps(members).encode())
+        return commands, storage.snapshot()
+
+
+PROGRAMS = (call_a_node, write_asynchronously, keep_a_log, carry_messages, save_and_send, await_requests, recover)

@@ -96,7 +96,7 @@ def test_an_ack_frees_inflights_up_to_its_index() -> None:
     node = replicating()
     for _ in range(4):
         node.raw.propose(b"x")
-    node.settle()
+        node.settle()
     assert node.progress(2).inflights.entries() == [(6, 1), (7, 1), (8, 1), (9, 1)]
     node.step(acked(7, 2))
     assert node.progress(2).inflights.entries() == [(8, 1), (9, 1)]
@@ -415,7 +415,7 @@ def test_ack_that_leaves_the_window_full_triggers_no_empty_append() -> None:
 
 
 def test_leader_whose_disk_is_last_announces_the_commit_of_each_proposal() -> None:
-    node = leader(voters=(1, 2))
+    node = leader(voters=(1, 2), lazy_appends=False)
     follow(node, 2)
     for data in (b"a", b"b", b"c"):
         node.raw.propose(data)

@@ -103,7 +103,7 @@ def test_entries_covered_by_a_snapshot_stop_counting_against_the_apply_size_limi
     """A node limits the bytes of committed entries that are being applied at once. Entries that a snapshot supersedes
     must stop counting against that limit, or applying would stall.
     """
-    node = _pages(50, 100)
+    node = _pages(50, 100, guard_ready=False)
     late = [only(work.responses) for work in node.apply_work]
     node.raw.step(snapshot_message(1, Snapshot(b"", SnapshotMetadata(ConfState((1, 2, 3)), 9, 1))))
     node.begin()

@@ -18,7 +18,7 @@ from raftpb.message import Entry, Message
 
 
 def node_that_batches(**knobs: Any) -> Host:
-    node = leader(voters=(1, 2, 3), batch_append=True, **knobs)
+    node = leader(voters=(1, 2, 3), batch_append=True, lazy_appends=False, **knobs)
     follow(node, 2, 3)
     return node
 
@@ -39,7 +39,7 @@ def test_proposals_between_two_readys_share_a_message() -> None:
 
 
 def test_without_batching_each_proposal_gets_its_own_message() -> None:
-    node = leader(voters=(1, 2, 3))
+    node = leader(voters=(1, 2, 3), lazy_appends=False)
     follow(node, 2, 3)
     node.raw.propose(b"a")
     node.raw.propose(b"b")
@@ -49,10 +49,10 @@ def test_without_batching_each_proposal_gets_its_own_message() -> None:
 def test_an_append_already_returned_in_a_ready_is_not_extended() -> None:
     node = node_that_batches()
     node.raw.propose(b"a")
-    first = node.raw.ready()
+    first = node.begin()
     node.raw.propose(b"b")
     assert sent(first.messages) == [(1, [2], 1)]
-    node.raw.advance()
+    node.finish()
     assert sent(node.raw.ready().messages) == [(2, [3], 1)]
 
 
@@ -92,7 +92,7 @@ def test_batching_respects_max_inflight_bytes() -> None:
 
 
 def test_proposals_send_no_append_while_a_probe_is_unanswered() -> None:
-    node = leader(voters=(1, 2, 3), batch_append=True)
+    node = leader(voters=(1, 2, 3), batch_append=True, lazy_appends=False)
     node.raw.propose(b"a")
     node.raw.propose(b"b")
     assert not sent(node.raw.ready().messages), "the empty entry of the term is under way"
@@ -100,7 +100,7 @@ def test_proposals_send_no_append_while_a_probe_is_unanswered() -> None:
 
 def _probed_and_answered(**knobs: Any) -> Host:
     """A leader with an append to 2 that was made in Probe and has not left, while 2 is in Replicate by now."""
-    node = leader(voters=(1, 2, 3), batch_append=True, **knobs)
+    node = leader(voters=(1, 2, 3), batch_append=True, lazy_appends=False, **knobs)
     follow(node, 3)
     for data in (b"a", b"b", b"c"):
         node.raw.propose(data)
@@ -152,7 +152,11 @@ def test_followers_get_the_same_entries_with_and_without_batching(sizes: list[in
     got = []
     for batching in (False, True):
         node = leader(
-            voters=(1, 2, 3), batch_append=batching, max_size_per_msg=limit, max_committed_size_per_ready=1 << 20
+            voters=(1, 2, 3),
+            batch_append=batching,
+            lazy_appends=False,
+            max_size_per_msg=limit,
+            max_committed_size_per_ready=1 << 20,
         )
         follow(node, 2, 3)
         for size in sizes:
@@ -173,7 +177,8 @@ class _Tracing:
 
 def test_config_refuses_batch_append_with_a_trace_logger() -> None:
     with pytest.raises(ConfigError, match="batch_append"):
-        Config(id=1, storage=MemoryStorage(), batch_append=True, trace_logger=_Tracing())
+        Config(id=1, storage=MemoryStorage(), batch_append=True, lazy_appends=False, trace_logger=_Tracing())
+    assert Config(id=1, storage=MemoryStorage(), batch_append=True, trace_logger=_Tracing()).lazy_appends
 
 
 def with_entry_2_in_flight(**knobs: Any) -> Host:

@@ -175,11 +175,11 @@ def test_a_long_log_needs_the_same_number_of_storage_reads_as_a_short_log(
     assert any(entries_read for _, entries_read in long) is (life is leader_life)
 
 
-def test_steady_state_replication_makes_no_storage_reads() -> None:
+def test_steady_state_replication_reads_only_the_term_that_proves_each_write() -> None:
     for life in (_lead_on, _follow_on):
         node = CountingHost(SHORT)
         life(node, 1)
-        assert node.cost_of(partial(life, node, 50)) == ({}, 0)
+        assert node.cost_of(partial(life, node, 50)) == ({"term": 50}, 0)
         assert len(node.applied) >= 50
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from typing import Any
 
 import pytest
@@ -24,6 +23,7 @@ from harness import (
     voted,
 )
 
+from pyraft import MisuseError
 from raftpb.codec import encode_conf_change_v2
 from raftpb.enums import (
     ENTRY_CONF_CHANGE_V2,
@@ -405,9 +405,9 @@ def test_a_duplicate_apply_response_does_not_reduce_the_uncommitted_size_again()
     assert node.raw.basic_status().uncommitted_size == 30
 
 
-def _pages(*sizes: int) -> Host:
+def _pages(*sizes: int, **knobs: Any) -> Host:
     """A follower with a page of committed entries handed out for each of `sizes`, which come to the limit together."""
-    node = follower(max_committed_size_per_ready=200)
+    node = follower(max_committed_size_per_ready=200, **knobs)
     for index, size in enumerate(sizes, start=1):
         node.raw.step(
             append(1, (1 if index > 1 else 0, index - 1), [Entry(term=1, index=index, data=bytes(size))], index)
@@ -435,24 +435,19 @@ def skip_next_batch(node: Host) -> None:
     node.raw.step_storage(only(node.apply_work.popleft().responses))
 
 
-def test_change_applied_before_a_snapshot_does_not_hide_one_forgotten_after_it(
-    caplog: pytest.LogCaptureFixture,
-) -> None:
-    node = follower(logger=logging.getLogger("pyraft"))
+def test_change_applied_before_a_snapshot_does_not_hide_one_forgotten_after_it() -> None:
+    node = follower()
     hand_out(node, change("l4"))
-    node.raw.apply_conf_change(change("l4"))
-    node.apply_work.clear()  # the snapshot overtakes the response
     node.step(snapshot_message(1, Snapshot(b"state", SnapshotMetadata(ConfState((1, 2, 3)), 5, 1))))
     hand_out_change(node, 6)
-    skip_next_batch(node)
-    assert "1 of 1 membership changes up to entry 6" in caplog.text
+    with pytest.raises(MisuseError, match="up to entry 6"):
+        skip_next_batch(node)
 
 
-def test_forgotten_change_is_not_blamed_on_the_next_batch_too(caplog: pytest.LogCaptureFixture) -> None:
-    node = follower(snapshot=(1, 5), logger=logging.getLogger("pyraft"))
+def test_change_applied_in_one_batch_does_not_hide_one_forgotten_in_the_next() -> None:
+    node = follower(snapshot=(1, 5))
     hand_out_change(node, 6)
     hand_out_change(node, 7)
-    skip_next_batch(node)
     node.apply_next()
-    assert "up to entry 6" in caplog.text
-    assert "up to entry 7" not in caplog.text
+    with pytest.raises(MisuseError, match="up to entry 7"):
+        skip_next_batch(node)

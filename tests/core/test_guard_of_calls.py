@@ -2,6 +2,7 @@
 
 import pickle
 from dataclasses import fields
+from functools import partial
 
 import pytest
 from harness import (
@@ -95,8 +96,21 @@ def test_each_change_that_is_handed_out_allows_one_call(asynchronous):
 
 
 @MODES
-def test_a_later_change_may_be_skipped_but_not_applied_once_its_batch_is_confirmed(asynchronous):
-    node = host((1,), commit=1, async_storage_writes=asynchronous)
+@pytest.mark.parametrize("commit", [0, 1], ids=["first batch", "later batch"])
+def test_a_skipped_change_is_refused_until_the_loop_states_its_rejection(asynchronous, commit):
+    node = host((1,), commit=commit, async_storage_writes=asynchronous)
+    hand_out(node, change("l4"))
+    confirm = partial(node.raw.step_storage, node.apply_work[0].responses[0]) if asynchronous else node.raw.advance
+    refused(node, MisuseError, r"up to entry 2 .* ConfChange\(node_id=0\)", confirm)
+    node.raw.apply_conf_change(ConfChange(node_id=0))
+    confirm()
+    assert node.raw.applied_state() == (2, ConfState((1, 2, 3)))
+    refused(node, MisuseError, NONE_WAITS, node.raw.apply_conf_change, change("l4"))
+
+
+@MODES
+def test_without_guard_ready_a_change_may_be_skipped_but_not_applied_once_its_batch_is_confirmed(asynchronous):
+    node = host((1,), commit=1, async_storage_writes=asynchronous, guard_ready=False)
     hand_out(node, change("l4"))
     skip_changes(node)
     node.settle()
@@ -115,7 +129,8 @@ def test_the_changes_of_several_batches_are_counted_until_each_is_confirmed():
         node.append()
         node.begin()
     first, second, _ = node.apply_work
-    node.raw.step_storage(first.responses[0])  # rejects its change
+    node.raw.apply_conf_change(ConfChange(node_id=0))
+    node.raw.step_storage(first.responses[0])
     node.raw.step_storage(first.responses[0])
     node.raw.apply_conf_change(change("l5"))
     node.raw.apply_conf_change(change("l6"))
@@ -124,7 +139,7 @@ def test_the_changes_of_several_batches_are_counted_until_each_is_confirmed():
 
 
 def test_a_change_cannot_be_applied_once_a_stored_snapshot_covers_it():
-    node = host(async_storage_writes=True)
+    node = host(async_storage_writes=True, guard_ready=False)
     hand_out(node, change("l4"))
     node.raw.step(snapshot(9, 1, 2, 3, 4))
     node.begin()
@@ -165,7 +180,7 @@ def test_without_the_guard_the_calls_may_come_after_advance():
 
 
 def test_a_change_in_the_first_batch_may_be_skipped_if_it_is_not_entry_1():
-    node = host((1,))
+    node = host((1,), guard_ready=False)
     hand_out(node, change("l4"))
     skip_changes(node)
     node.finish()

@@ -23,7 +23,6 @@ from test_core_membership import AUTO, EXPLICIT, FOLLOWER, IMPLICIT, LEADER, com
 
 from pyraft import (
     DropReason,
-    NullLogger,
     ProposalDroppedError,
 )
 from raftpb.codec import encode_conf_change_v2
@@ -349,17 +348,6 @@ def test_joint_config_is_left_automatically_after_an_oversized_manual_leave_is_d
 # apply_conf_change is forgotten
 
 
-class _Warnings(NullLogger):
-    """Hears what is said about `apply_conf_change`."""
-
-    def __init__(self) -> None:
-        self.texts: list[str] = []
-
-    def warning(self, msg: str, /, *args: object) -> None:
-        if "apply_conf_change" in msg:
-            self.texts.append(msg % args)
-
-
 def _forgets(node: Host) -> None:
     """From now on its application applies entries without looking at their type."""
     node.apply = node.applied.extend  # type: ignore[method-assign, assignment]
@@ -369,59 +357,19 @@ BOTH_MODES = pytest.mark.parametrize("asynchronous", [False, True], ids=["synchr
 
 
 @BOTH_MODES
-@pytest.mark.parametrize("called", [True, False], ids=["called", "forgotten"])
-def test_missing_apply_conf_change_call_logs_a_warning(asynchronous: bool, called: bool) -> None:
-    logger = _Warnings()
-    node = ready_leader(logger=logger, async_storage_writes=asynchronous)
-    if not called:
-        _forgets(node)
-    for step in ("l4", "r4"):
-        node.raw.propose_conf_change(change(step))
-        node.settle()
-        node.step(acked(node.last, node.term))
-    assert node.refused == []
-    assert logger.texts == [
-        f"1: 1 of 1 membership changes up to entry {index} were applied without apply_conf_change(): unless they were "
-        "rejected on purpose, this node goes on in an old configuration"
-        for index in (() if called else (2, 3))
-    ]
-
-
-@BOTH_MODES
-def test_node_does_not_warn_of_a_missing_apply_conf_change_call_if_the_call_was_made_but_raised(
+def test_a_call_of_apply_conf_change_counts_even_if_it_has_raised(
     asynchronous: bool,
 ) -> None:
-    logger = _Warnings()
-    node = ready_leader(logger=logger, async_storage_writes=asynchronous, disable_conf_change_validation=True)
+    node = ready_leader(async_storage_writes=asynchronous, disable_conf_change_validation=True)
     node.raw.propose_conf_change(change("r1 r2 r3"))
     commit(node)
     assert [entry.index for entry in node.impossible] == [2]
-    assert logger.texts == []
+    assert node.raw.applied_state()[0] == 2
 
 
-@BOTH_MODES
-def test_without_the_guard_a_forgotten_call_logs_a_warning_even_after_an_extra_one(
-    asynchronous: bool,
-) -> None:
-    logger = _Warnings()
-    node = ready_leader(logger=logger, async_storage_writes=asynchronous, guard_loop=False)
-    node.raw.propose_conf_change(change("l4"))
-    node.raw.apply_conf_change(change("v0"))
-    commit(node)
-    _forgets(node)
-    node.raw.propose_conf_change(change("l5"))
-    commit(node)
-    assert ["entry 3" in text for text in logger.texts] == [True]
-
-
-def test_late_or_repeated_apply_responses_log_no_apply_conf_change_warning() -> None:
-    """A node logs a warning if its application reports a conf change entry as applied without having called
-    `apply_conf_change`. Here the application makes that call for two entries, and only then reports each entry as
-    applied, twice. No call was forgotten, so the node must log no warning.
-    """
-    logger = _Warnings()
+def test_late_or_repeated_apply_responses_are_not_taken_for_skipped_changes() -> None:
+    """The application calls `apply_conf_change` for two entries, and only then reports each as applied, twice."""
     node = ready_leader(
-        logger=logger,
         async_storage_writes=True,
         disable_conf_change_validation=True,
         max_size_per_msg=1,
@@ -440,17 +388,13 @@ def test_late_or_repeated_apply_responses_log_no_apply_conf_change_warning() -> 
         node.apply(batch.entries)
     for batch in (*batches, *batches):
         node.raw.step_storage(batch.responses[0])
-    assert logger.texts == []
+    assert node.raw.applied_state() == (3, ConfState((1, 2, 3), (4, 5)))
 
 
 @BOTH_MODES
 @pytest.mark.parametrize("durable", [False, True], ids=["waits", "durable"])
-def test_skipping_a_conf_change_covered_by_a_snapshot_logs_no_warning(asynchronous: bool, durable: bool) -> None:
-    """An application need not call `apply_conf_change` for an entry that a snapshot already includes, so the node must
-    not warn of a missing call.
-    """
-    logger = _Warnings()
-    node = host((1,), commit=1, logger=logger, async_storage_writes=asynchronous)
+def test_a_change_that_a_snapshot_covers_may_be_skipped(asynchronous: bool, durable: bool) -> None:
+    node = host((1,), commit=1, async_storage_writes=asynchronous)
     node.settle()
     entry = Entry(ENTRY_CONF_CHANGE_V2, 1, 2, encode_conf_change_v2(change("l4")))
     node.step(append(1, (1, 1), [entry], 1))
@@ -465,5 +409,4 @@ def test_skipping_a_conf_change_covered_by_a_snapshot_logs_no_warning(asynchrono
                 node.append()
         node.apply_next()
     node.settle()
-    assert logger.texts == []
     assert config(node) == "voters=(1 2 3) learners=(4)"

@@ -374,6 +374,7 @@ def test_stale_or_unsolicited_storage_responses_are_ignored(answer: Message, cou
 
 def test_matching_storage_append_response_marks_entries_stable() -> None:
     made = writing()
+    made.storage.append(made.append_work[0].entries)
     made.raw.step_storage(written(1, 1, 3))
     assert made.raw.export_state().log.unstable.offset == 4
 

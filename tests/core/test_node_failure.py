@@ -239,6 +239,22 @@ def winning(**knobs: Any) -> TroubledHost:
     return made
 
 
+def eager() -> TroubledHost:
+    return elected(lazy_appends=False)
+
+
+def proposing() -> TroubledHost:
+    made = elected()
+    made.raw.propose(b"x")
+    return made
+
+
+def saved() -> TroubledHost:
+    made = proposing()
+    made.persist(made.begin().entries, None, None)
+    return made
+
+
 def own_vote(made: Host) -> None:
     (request,) = made.append_work
     made.raw.step_storage(request.responses[0])
@@ -252,6 +268,8 @@ Scene = Callable[[], TroubledHost]
 
 FAILING: dict[str, tuple[Scene, str, Callable[[TroubledHost], object]]] = {
     "ready: entries": (restarted, "entries", lambda made: made.raw.ready()),
+    "ready: entries, for an append": (proposing, "entries", lambda made: made.raw.ready()),
+    "advance: term": (saved, "term", lambda made: made.raw.advance()),
     "advance: log": (winning, "log", lambda made: made.raw.advance()),
     "tick: entries": (overdue, "entries", lambda made: made.raw.tick(10)),
     "tick: random": (lambda: overdue(pre_vote=False, commit=0), "random", lambda made: made.raw.tick(10)),
@@ -267,9 +285,9 @@ FAILING: dict[str, tuple[Scene, str, Callable[[TroubledHost], object]]] = {
     "step: entries": (elected, "entries", lambda made: made.raw.step(beat_back(made.term))),
     "step: snapshot": (far_ahead, "snapshot", lambda made: made.raw.step(rejected(7, made.term, (0, 1)))),
     "step_storage: log": (lambda: winning(async_storage_writes=True), "log", own_vote),
-    "propose: term": (elected, "term", lambda made: made.raw.propose(b"x")),
-    "propose: entries": (elected, "entries", lambda made: made.raw.propose(b"x")),
-    "propose_conf_change: term": (elected, "term", lambda made: made.raw.propose_conf_change(change("l9"))),
+    "propose: term": (eager, "term", lambda made: made.raw.propose(b"x")),
+    "propose: entries": (eager, "entries", lambda made: made.raw.propose(b"x")),
+    "propose_conf_change: term": (eager, "term", lambda made: made.raw.propose_conf_change(change("l9"))),
     "propose_conf_change: log": (elected, "log", lambda made: made.raw.propose_conf_change(None)),
     "apply_conf_change: entries": (changing, "entries", lambda made: made.raw.apply_conf_change(change("l9"))),
     "read_index: term": (fresh_leader, "term", lambda made: made.raw.read_index(b"r")),

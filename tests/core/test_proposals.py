@@ -330,7 +330,7 @@ def test_uncommitted_size_is_the_sum_of_unapplied_payloads(
 def test_leader_sends_one_commit_update_per_proposal_when_one_write_commits_several(
     voters: tuple[int, ...], learners: tuple[int, ...], early: tuple[int, ...], announced: list[int]
 ) -> None:
-    node = leader(voters=voters, learners=learners)
+    node = leader(voters=voters, learners=learners, lazy_appends=False)
     node.settle()
     follow(node, *(id for id in (*voters, *learners) if id != 1))
     for data in (b"x", b"y", b"z"):

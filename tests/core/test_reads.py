@@ -222,7 +222,7 @@ def test_reads_wait_for_the_first_commit_of_the_term() -> None:
     """A new leader must delay reads until it commits an entry of its own term, because only then does it know the true
     commit index.
     """
-    node = leader((1, 1), commit=1)
+    node = leader((1, 1), commit=1, lazy_appends=False)
     node.raw.read_index(b"a")
     node.step(asked(b"b", 3))
     assert contexts(node.tick()) == [(2, b""), (3, b"")]

@@ -1,7 +1,5 @@
 """Each piece of work causes a Ready, and `advance` acknowledges it exactly once."""
 
-import logging
-
 import pytest
 from harness import (
     append,
@@ -17,10 +15,8 @@ from harness import (
     voted,
 )
 
-from pyraft import Ready, Role, SoftState
+from pyraft import MisuseError, Ready, Role, SoftState
 from raftpb import ConfState, Entry, EntryType, HardState, Snapshot, SnapshotMetadata, encode_conf_change_v2
-
-LOGGER = logging.getLogger("pyraft")
 
 
 def snapshot_at(index):
@@ -89,14 +85,14 @@ def test_a_snapshot_attached_to_a_heartbeat_is_ignored():
     assert host([2], commit=1).step(m) == [beat_back(2, from_=1, to=2)]
 
 
-def test_applying_only_one_of_two_membership_changes_logs_a_warning(caplog):
-    node = host(logger=LOGGER)
+def test_applying_only_one_of_two_membership_changes_is_refused():
+    node = host()
     data = encode_conf_change_v2(change("l4"))
     node.raw.step(append(1, entries=[Entry(EntryType.EntryConfChangeV2, 1, at, data) for at in (1, 2)], commit=2))
     node.storage.append(node.raw.ready().entries)
     node.raw.apply_conf_change(change("l4"))
-    node.raw.advance()
-    assert "1 of 2 membership changes" in caplog.text
+    with pytest.raises(MisuseError, match="up to entry 2"):
+        node.raw.advance()
 
 
 def test_status_shows_an_active_quorum_and_no_uncommitted_bytes_once_a_follower_answers():

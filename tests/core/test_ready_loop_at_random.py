@@ -164,7 +164,7 @@ class RandomGroup:
 
 @pytest.mark.parametrize("is_async", [False, True], ids=["advance", "asynchronous writes"])
 def test_nodes_store_their_hard_state_and_agree_on_entries_and_members_in_a_short_random_run(is_async: bool) -> None:
-    group = RandomGroup(0, is_async)
+    group = RandomGroup(1, is_async)
     for _ in range(1000):
         group.step(is_calm=False)
     assert group.crashes > 0

@@ -318,7 +318,7 @@ def test_empty_append_does_not_pause_a_probed_follower() -> None:
 
 
 def test_max_inflight_msgs_limits_unacknowledged_appends() -> None:
-    node = leader(max_inflight_msgs=2, voters=(1, 2, 3))
+    node = leader(max_inflight_msgs=2, voters=(1, 2, 3), lazy_appends=False)
     follow(node, 2, 3)
     for _ in range(4):
         node.raw.propose(b"x")
@@ -346,6 +346,7 @@ def test_heartbeat_response_resumes_replication_after_a_full_inflight_window_is_
     node = leader(max_inflight_msgs=1)
     follow(node, 2, 3)
     node.raw.propose(b"a")
+    node.settle()
     node.raw.propose(b"b")
     node.settle()
     assert node.progress(2).is_paused()

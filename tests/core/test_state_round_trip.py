@@ -52,7 +52,7 @@ def filled_state(node, flag):
 
 @pytest.mark.parametrize("flag", [False, True])
 def test_a_rebuilt_node_exports_an_equal_state_that_shares_no_container(flag):
-    node = leader(batch_append=flag)
+    node = leader(batch_append=flag, lazy_appends=False)
     state = filled_state(node, flag)
     expected = pickle.loads(pickle.dumps(state))
     twin = RawNode.from_state(node.config, state)

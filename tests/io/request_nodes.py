@@ -8,7 +8,7 @@ import pytest
 from waiting import until
 
 from pyraft import Config, RawNode
-from pyraft.io import NotServedError, Requests, SqliteStorage, Transport
+from pyraft.io import Limits, NotServedError, Requests, SqliteStorage, Transport
 from pyraft.util.system import System
 from rafttest.virtual.loop import VirtualLoop
 from rafttest.virtual.network import VirtualNetwork, directions_between
@@ -81,7 +81,7 @@ class Nodes(dict):
         for node in self.values():
             await node.requests.read()
 
-    async def start(self, id, *, bootstrap=(), config=None, kind=Node, known=None, wrap=None, **options):
+    async def start(self, id, *, bootstrap=(), config=None, kind=Node, known=None, wrap=None, limits=None, **options):
         async def run():
             path = self._folder / f"{id}.db"
             with SqliteStorage(path, create=not path.exists()) as storage:
@@ -89,7 +89,9 @@ class Nodes(dict):
                 node = wrap(node) if wrap else node
                 if bootstrap:
                     node.bootstrap(bootstrap)
-                async with Transport(node, group="g", listen=address_of(id), peers=known) as transport:
+                async with Transport(
+                    node, group="g", listen=address_of(id), peers=known, limits=limits or Limits()
+                ) as transport:
                     self[id] = kind(node, storage, transport, **options)
                     await self[id].run()
 
@@ -108,6 +110,10 @@ class Nodes(dict):
 
     def cut_off(self, id):
         self.network.cut |= directions_between([id], range(1, 10))
+
+    def on(self, id, call):
+        """Run `call` in the process of node `id`, so that the connections which it opens are that node's."""
+        return self._loop.create_task(call, context=Process(id).context)
 
     async def isolate(self, id):
         self.cut_off(id)

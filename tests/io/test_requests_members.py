@@ -4,11 +4,11 @@ import asyncio
 
 import pytest
 from msgspec import msgpack
-from request_nodes import AT_ONCE, address_of, in_virtual_time
+from request_nodes import AT_ONCE, address_of, in_virtual_time, play
 from waiting import until
 
 from pyraft import Peer
-from pyraft.io import ChangeRefusedError, Requests
+from pyraft.io import ChangeRefusedError, NotServedError, Requests
 from raftpb import EntryType, decode_conf_change
 
 pytestmark = pytest.mark.slow
@@ -218,3 +218,37 @@ async def test_entries_are_pairs_in_message_pack_whose_addresses_come_back(nodes
         msgpack.encode((data[3:19], value)) for data, value in zip(stored, [[["key", 1]], address, None], strict=True)
     ]
     assert requests.export_members() == {"addresses": addresses(1), "removed": [2]}
+
+
+@pytest.mark.parametrize("case", [1, 2], ids=["asked at the leader", "asked at a follower"])
+@pytest.mark.parametrize("removed", [1, 2])
+def test_live_voter_is_not_removed_beside_one_that_has_just_fallen_silent(tmp_path, monkeypatch, case, removed):
+    async def scenario(nodes):
+        await nodes.found(3)
+        nodes.cut_off(3)
+        with pytest.raises(ChangeRefusedError, match=r"\[3\] do not answer"):
+            await nodes.on(case, nodes[case].requests.remove_member(removed))
+        await nodes[case].requests.remove_member(3)
+        assert await nodes[case].requests.write("a") == 0
+
+    play(scenario, tmp_path, monkeypatch)
+
+
+@pytest.mark.parametrize("case", [(3, None), (4, 4)], ids=["all run", "one of four is dead"])
+@in_virtual_time
+async def test_follower_removes_a_voter_at_once_if_a_quorum_remains(nodes, case):
+    size, dead = case
+    await nodes.found(size)
+    if dead:
+        nodes.cut_off(dead)
+    await asyncio.wait_for(nodes.on(2, nodes[2].requests.remove_member(1)), 0.1)
+    assert await nodes[2].requests.write("a") == 0
+
+
+@in_virtual_time
+async def test_of_two_concurrent_removals_only_one_happens_if_both_would_leave_no_quorum(nodes):
+    await nodes.found(4)
+    nodes.cut_off(4)
+    results = await asyncio.gather(*map(nodes[1].requests.remove_member, (2, 3)), return_exceptions=True)
+    assert [type(result) for result in results] == [type(None), NotServedError]
+    assert await nodes[1].requests.write("a") == 0

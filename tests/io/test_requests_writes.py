@@ -9,7 +9,7 @@ import pytest
 from request_nodes import AT_ONCE, address_of, in_virtual_time
 from waiting import until
 
-from pyraft.io import NotServedError
+from pyraft.io import Limits, NotServedError
 
 pytestmark = pytest.mark.slow
 
@@ -364,3 +364,60 @@ async def test_answered_requests_leave_neither_cycles_nor_their_commands_behind(
     assert ours == []
     await asyncio.sleep(1)
     assert not [one for one in gc.get_objects() if type(one).__name__ in ("_Write", "_Read") and hasattr(one, "tag")]
+
+
+async def submit_in_turns(node, commands, **options):
+    """Submit each command as an entry of its own, at times that are out of step with the retries."""
+    calls = []
+    for command in commands:
+        calls.append(node.requests.submit(command, **options))
+        await asyncio.sleep(0.03)
+    return calls
+
+
+@in_virtual_time
+async def test_writes_that_the_node_drops_during_a_failed_transfer_keep_their_order(nodes):
+    await nodes.found(3)
+    nodes.cut_off(2)
+    nodes[1].node.transfer_leader(2)
+    assert await outcomes(await submit_in_turns(nodes[1], range(60))) == list(range(60))
+
+
+@in_virtual_time
+async def test_repeated_writes_keep_their_order_and_precede_later_ones(nodes):
+    await nodes.found(3)
+    nodes.cut_off(1)
+    assert await outcomes(await submit_in_turns(nodes[2], range(100), repeatable=True)) == list(range(100))
+
+
+@pytest.mark.parametrize("case", [False, True], ids=["cancelled", "divided"])
+@in_virtual_time
+async def test_entry_that_is_encoded_again_keeps_its_place_also_for_the_next_leader(nodes, case):
+    await nodes.found(3)
+    nodes[1].node.transfer_leader(3)
+    nodes.cut_off(1)
+    first = [nodes[1].requests.submit(letter * 60, repeatable=True) for letter in "ab"]
+    await asyncio.sleep(0.01)
+    later = await submit_in_turns(nodes[1], "cd", repeatable=True)
+    if case:
+        nodes[1].node.max_entry_size = 100
+    else:
+        first.pop().cancel()
+    await until(lambda: nodes[2].leader not in (0, 1))
+    nodes.network.heal()
+    assert await outcomes(first + later) == list(range(len(first + later)))
+
+
+@pytest.mark.parametrize("case", [1, 2], ids=["leader", "follower"])
+@in_virtual_time
+async def test_burst_beyond_what_the_leader_admits_is_applied_in_order_without_a_retry(nodes, case):
+    await nodes.found(3, config={"max_uncommitted_entries_size": 8000, "max_entry_size": 1000})
+    calls = [nodes[case].requests.submit("x" * 900) for _ in range(30)]
+    assert await asyncio.wait_for(outcomes(calls), 0.2) == list(range(30))
+
+
+@pytest.mark.parametrize("case", [Limits(queued_bytes=8000), Limits(queued_messages=8)], ids=["bytes", "messages"])
+@in_virtual_time
+async def test_burst_at_a_follower_does_not_overflow_its_own_send_queue(nodes, case):
+    await nodes.found(3, config={"max_entry_size": 1000}, limits=case)
+    assert await outcomes([nodes[2].requests.submit("x" * 900) for _ in range(30)]) == list(range(30))

@@ -355,7 +355,7 @@ def test_nothing_is_saved_to_a_file_that_was_deleted(suffix, tmp_path):
 
 def test_snapshot_of_unsaved_entries_raises_an_error_naming_save():
     with SqliteStorage(":memory:") as log:
-        node = RawNode(Config(id=1, storage=log))
+        node = RawNode(Config(id=1, storage=log, guard_ready=False))
         node.bootstrap([Peer(1)])
         node.apply_conf_change(decode(node.ready().committed_entries[0]))
         node.advance()

@@ -76,9 +76,9 @@ SETTINGS: Final[dict[str, Callable[[Config], Config]]] = {
     "asynchronous": lambda config: replace(config, async_storage_writes=True),
     "reference": _reference,
     "leases": lambda config: replace(config, read_only_option=ReadOnlyOption.ReadOnlyLeaseBased),
-    "batching": lambda config: replace(config, batch_append=True, max_size_per_msg=200),
+    "batching": lambda config: replace(config, batch_append=True, lazy_appends=False, max_size_per_msg=200),
     "batching and asynchronous": lambda config: replace(
-        config, batch_append=True, async_storage_writes=True, max_inflight_msgs=3
+        config, batch_append=True, lazy_appends=False, async_storage_writes=True, max_inflight_msgs=3
     ),
     "tight": lambda config: replace(
         config,

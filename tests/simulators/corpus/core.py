@@ -77,7 +77,6 @@ _BEFORE_COMMIT_IN_VOTES: Final = (
     ),
 )
 
-CORPUS: Final = tuple(
-    replace(case, run=case.run.leave_out(["commit_in_votes", "snapshot_start", "campaign_before_change"]))
-    for case in _BEFORE_COMMIT_IN_VOTES
-)
+_ADDED_SINCE: Final = ["commit_in_votes", "snapshot_start", "campaign_before_change", "lazy_appends", "guard_ready"]
+
+CORPUS: Final = tuple(replace(case, run=case.run.leave_out(_ADDED_SINCE)) for case in _BEFORE_COMMIT_IN_VOTES)

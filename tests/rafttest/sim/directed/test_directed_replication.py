@@ -302,7 +302,7 @@ def test_snapshot_that_covers_entries_being_applied_frees_their_apply_quota() ->
     an entry that uses up this quota. It then installs a snapshot that covers the entry, which must free the quota. When
     the application finally reports the entry as applied, the quota must not be freed a second time.
     """
-    s = DirectedSchedule(3, async_storage_writes=True, max_committed_size_per_ready=40)
+    s = DirectedSchedule(3, async_storage_writes=True, max_committed_size_per_ready=40, guard_ready=False)
     s.elect(1)
     s.pause(3)
     s.propose(1, b"a" * 50, b"b")
