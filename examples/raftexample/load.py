@@ -21,7 +21,7 @@ from dataclasses import dataclass, field
 from typing import Protocol
 
 from .background import Background
-from .client import RefusedError, UnknownOutcomeError
+from .client import BadRequestError, RefusedError, UnknownOutcomeError
 
 VERSIONS_A_KEY = 8
 """The versions written to a key before its writer moves on, so that many keys have a final value to check."""
@@ -143,6 +143,8 @@ class Load(Background):
         node = self._node(number)
         try:
             await self.store.put(node, register.key, register.value(version))
+        except BadRequestError:  # a bug, which no fault explains
+            raise
         except RefusedError as error:
             self.counts.refused += 1
             register.never[version] = f"{error} (node {node}, {time.monotonic():.3f} s)"
@@ -170,6 +172,8 @@ class Load(Background):
         began = time.monotonic()
         try:
             value = await self.store.get(node, register.key)
+        except BadRequestError:  # a bug, which no fault explains
+            raise
         except (RefusedError, UnknownOutcomeError):
             await asyncio.sleep(_PAUSE_SECONDS)
             return

@@ -16,7 +16,15 @@ from itertools import cycle
 from typing import Final
 
 from ..background import Background
-from ..client import Client, HistoryLostError, LeaseNotFoundError, RefusedError, UnavailableError, UnknownOutcomeError
+from ..client import (
+    BadRequestError,
+    Client,
+    HistoryLostError,
+    LeaseNotFoundError,
+    RefusedError,
+    UnavailableError,
+    UnknownOutcomeError,
+)
 from ..cluster import Cluster
 from .tenancy import Tenancy
 
@@ -87,6 +95,8 @@ class Holders(Background):
                 return
             try:
                 await hold(self._rng.choice(_TTLS))
+            except BadRequestError:  # a bug, which no fault explains
+                raise
             except (RefusedError, UnknownOutcomeError):  # It has got no lease.
                 await asyncio.sleep(_PAUSE_SECONDS)
 

@@ -6,7 +6,7 @@ import asyncio
 import time
 from typing import Final
 
-from ..client import RefusedError, UnknownOutcomeError
+from ..client import BadRequestError, RefusedError, UnknownOutcomeError
 from . import snapshots
 from .scene import FailedError, Scene
 
@@ -76,6 +76,8 @@ class Membership:
             asked = scene.leader if scene.leader in scene.members else scene.rng.choice(scene.members)
             try:
                 await scene.client.change_members(asked, add=urls, remove=leaving)
+            except BadRequestError:  # a bug, which no fault explains
+                raise
             except (RefusedError, UnknownOutcomeError) as error:
                 if time.monotonic() > deadline:
                     statuses = await scene.cluster.statuses(scene.client)

@@ -19,7 +19,7 @@ from typing import Final
 from rafttest.linearizability import Operation, Verdict, check
 
 from ..background import Background
-from ..client import Client, ConditionFailedError, Found, RefusedError, UnknownOutcomeError
+from ..client import BadRequestError, Client, ConditionFailedError, Found, RefusedError, UnknownOutcomeError
 from ..cluster import Cluster
 from .calls import Call, Outcome, Read, Result, Revisions, State, Step, Transaction, Write
 
@@ -141,6 +141,8 @@ class Rivals(Background):
             result = await ask(call)
         except ConditionFailedError as error:
             result = -error.revision
+        except BadRequestError:  # a bug, which no fault explains
+            raise
         except RefusedError:  # must never take effect; if it does, the checker sees a value that nobody wrote
             await asyncio.sleep(_PAUSE_SECONDS)
             return
