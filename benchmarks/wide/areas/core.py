@@ -65,8 +65,8 @@ def _after_long_log(length: int) -> float:
     return watch.per(5 * _TIMES)
 
 
-def _burst(at: int, count: int) -> float:
-    group = Group()
+def _burst(at: int, count: int, **options: bool) -> float:
+    group = Group(3, RawNode, **options)
     watch = Stopwatch()
     group.write(count, together=count, at=at)
     expect(group.applied[at], count)
@@ -171,6 +171,8 @@ def uses() -> Iterator[Use]:
         ("status", "follower", 4, _status),
         ("a write after a long log", "write", 10_000, _after_long_log),
         ("a burst at the leader", "write", 1500, partial(_burst, 1)),
+        ("a burst without lazy_appends", "write", 1500, partial(_burst, 1, lazy_appends=False)),
+        ("a burst with batch_append", "write", 1500, partial(_burst, 1, lazy_appends=False, batch_append=True)),
         ("a burst at a follower", "write", 1500, partial(_burst, 2)),
         ("a burst under ReadyLoop", "write", 1500, _looped_burst),
         ("writes that wait for a quorum", "write", 1500, _writes_without_quorum),

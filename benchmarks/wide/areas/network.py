@@ -12,7 +12,7 @@ from typing import Any
 from msgspec import msgpack
 
 from benchmarks.wide.use import VALUE, Baseline, Load, Stopwatch, Use, expect, new_folder
-from pyraft import Config, RawNode
+from pyraft import NO_LIMIT, Config, RawNode
 from pyraft.io import Requests, Secret, SqliteStorage, Transport
 from pyraft.processes import LOOPBACK, free_ports
 
@@ -107,6 +107,26 @@ async def _hand_over(count: int) -> float:
         return watch.per(count)
 
 
+async def _removal(_size: int) -> float:
+    async with _group() as (leader, *_):
+        watch = Stopwatch()
+        await leader.requests.remove_member(3)
+        expect(tuple(leader.raft.status().config.conf_state().voters), (1, 2))
+        return watch.per(1)
+
+
+async def _recovery(count: int) -> float:
+    async with _group() as (survivor, *_):
+        await asyncio.gather(*(_write(VALUE, survivor) for _ in range(count)))
+        watch = Stopwatch()
+        entries = survivor.storage.entries(1, survivor.storage.last_index() + 1, NO_LIMIT)
+        state = [command for entry in entries for command in Requests.commands(entry, msgpack.decode)]
+        expect(len(state), 1 + count)
+        with SqliteStorage(new_folder() / "log", create=True) as new:
+            Requests.seed(new, 4, f"{LOOPBACK}:1", lambda members: msgpack.encode((members, state)))
+        return watch.per(count)
+
+
 async def _streams(data: bytes, times: int, items: int) -> float:
     """Send `data` so many `times`, each time to two receivers that acknowledge it."""
 
@@ -142,7 +162,7 @@ def _read(node: _Node) -> Awaitable[object]:
 
 
 def uses() -> Iterator[Use]:
-    """Yield writes and reads, alone and in bursts, and a snapshot."""
+    """Yield writes and reads, alone and in bursts, a change of members, and a snapshot."""
     logging.getLogger("pyraft.io").setLevel(logging.ERROR)  # It warns of the node that starts late.
     mib = VALUE * 8000
     small, large = partial(_write, VALUE), partial(_write, mib)
@@ -158,10 +178,12 @@ def uses() -> Iterator[Use]:
         ("a burst of reads at the leader", "read", 1000, _load(_at_once, _read), few),
         ("a burst of reads at a follower", "read", 1000, _load(_at_once, _read, at=1), few),
         ("a burst during a change of leader", "write", 1000, _load(_hand_over), few),
+        ("a recovery from a survivor's log", "write", 1000, _load(_recovery), few),
         ("writes of 1 MB", "write", 3, _load(_in_turn, large), many),
         ("writes of 1 MB with a Secret", "write", 3, _load(_in_turn, large, has_secret=True), many),
         ("a burst of writes of 1 MB", "write", 3, _load(_at_once, large), many),
     ):
         yield Use(f"pyraft.io: {name}", item, size, load, baseline)
+    yield Use("pyraft.io: remove a voter", "call", 1, _load(_removal), few, grows=False)
     whole = Baseline("asyncio's streams", lambda kib: asyncio.run(_streams(VALUE * 8 * kib, 1, 2 * kib)))
     yield Use("pyraft.io: a snapshot for a late node", "KiB", 4000, _load(_snapshot), whole)

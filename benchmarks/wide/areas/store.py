@@ -1,16 +1,18 @@
-"""raftexample on one node, beside etcd. The figures are the node's time, except for those of a command.
+"""raftexample on one node, beside etcd. The figures are the node's time, except for those of a client.
 
 etcd's JSON gateway costs it more than gRPC does, so `benchmarks.versus` has the ratios that we publish.
 """
 
 from __future__ import annotations
 
+import asyncio
 import shutil
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from contextlib import AbstractContextManager, ExitStack
 from functools import cache, partial
+from importlib import import_module
 from random import Random
-from typing import Final
+from typing import Any, Final
 
 from benchmarks.wide.stores import RAFTEXAMPLE, Etcd, Raftexample, Request, Store
 from benchmarks.wide.use import (
@@ -20,6 +22,7 @@ from benchmarks.wide.use import (
     Load,
     Stopwatch,
     Use,
+    expect,
     new_folder,
     process,
     python,
@@ -109,6 +112,51 @@ def _restore(filled: Filled, keys: int) -> float:
     return watch.per(keys)
 
 
+def _blocking(call: Callable[[Any, int], int], filled: Filled, size: int) -> float:
+    """Time a use of `BlockingCluster`, which returns its number of items, in the caller's process."""
+    with import_module(f"{RAFTEXAMPLE[1]}.blocking").BlockingCluster([f"127.0.0.1:{filled(size).port}"]) as client:
+        client.put("k000001", VALUE)  # It connects, and registers its session.
+        watch = Stopwatch()
+        return watch.per(call(client, size))
+
+
+def _in_turn(call: Callable[[Any], object], client: Any, _: int) -> int:
+    for _ in range(_PUTS):
+        call(client)
+    return _PUTS
+
+
+def _hold(block: AbstractContextManager[object]) -> None:
+    with block:
+        pass
+
+
+def _follow(client: Any, keys: int) -> int:
+    copies = client.follow("k")
+    expect(len(next(copies)[1]), keys)
+    for _ in range(_PUTS):
+        expect(client.put("k000001", VALUE), next(copies)[0])
+    return _PUTS * keys
+
+
+async def _waiters(filled: Filled, count: int) -> float:
+    async def take() -> None:
+        async with client.lock("one"):
+            pass
+
+    async with import_module(f"{RAFTEXAMPLE[1]}.cluster").Cluster([f"127.0.0.1:{filled(_KEYS).port}"]) as client:
+        watch = Stopwatch()
+        await asyncio.gather(*(take() for _ in range(count)))
+        return watch.per(count)
+
+
+_CALLS: Final[list[tuple[str, str, Callable[[Any, int], int]]]] = [
+    ("get", "call", partial(_in_turn, lambda client: client.get("k000001"))),
+    ("put", "call", partial(_in_turn, lambda client: client.put("k000001", VALUE))),
+    ("lock", "call", partial(_in_turn, lambda client: _hold(client.lock("held")))),
+    ("register", "call", partial(_in_turn, lambda client: _hold(client.register("held", VALUE)))),
+    ("follow, for a change", "key", _follow),
+]
 _LOADS: Final[list[tuple[str, str, int, Callable[[Filled, int], float]]]] = [
     ("put", "call", _KEYS, partial(_requests, lambda store, key: store.put(key), 100, 1)),
     ("get", "call", _KEYS, partial(_requests, lambda store, key: store.get(key), 300, 1)),
@@ -134,7 +182,7 @@ _LOADS: Final[list[tuple[str, str, int, Callable[[Filled, int], float]]]] = [
 
 
 def uses() -> Iterator[Use]:
-    """Yield the requests, and then the commands. Without Go, the baseline is the start of a Python."""
+    """Yield the requests, the Python client, and the commands. Without Go, the baseline is the start of a Python."""
     with ExitStack() as stack:
 
         @cache
@@ -154,7 +202,11 @@ def uses() -> Iterator[Use]:
         first = partial(_first_start, Raftexample)
         yield Use("raftexample: first start", "start", 1, first, etcd(partial(_first_start, Etcd)), grows=False)
 
-        for words in ("get k000001", "status"):
+        served = Baseline("the node's put", lambda _: _requests(lambda store, key: store.put(key), 100, 1, ours, _KEYS))
+        for name, item, call in _CALLS:
+            yield Use(f"BlockingCluster: {name}", item, _KEYS, partial(_blocking, call, ours), served)
+        yield Use("Cluster: waiters for one lock", "lock", 3, lambda size: asyncio.run(_waiters(ours, size)), served)
+        for words in ("get k000001", "status", "lock held -- true"):
             yield Use(f"ctl {words}", "call", _KEYS, partial(_ctl, ours, words), BARE_START, grows=False)
         export = Baseline("the node's export", partial(_requests, lambda store, _: store.report("export"), 1, 0, ours))
         for words in ("backup FILE", "scan k", "scan k --json"):
