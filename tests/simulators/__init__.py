@@ -4,6 +4,7 @@ Run these by `python -m tests.simulators.NAME`:
 
     service      keys, tables, locks and jobs
     deployment   replicas and their operator
+    client       raftexample's Python client
     slow         hosts in which nothing fails, but disks, links and state machines are slow
     leases       an exhaustive search for a broken lease
     mixed        groups of pyraft and etcd/raft nodes

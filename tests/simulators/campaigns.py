@@ -1,4 +1,4 @@
-"""The command line that the simulators of the service and of deployments share."""
+"""The command line that the simulators of the service, of deployments and of the store's client share."""
 
 from __future__ import annotations
 
@@ -8,10 +8,11 @@ from dataclasses import replace
 from typing import Final, TypeVar
 
 from rafttest.seeds.campaign import Campaign, Simulator, add_arguments, add_fault_arguments, seeds
+from tests.simulators.client.run import ClientRun
 from tests.simulators.deployment.run import ReplicasRun
 from tests.simulators.service.run import PartsRun
 
-R = TypeVar("R", PartsRun, ReplicasRun)
+R = TypeVar("R", PartsRun, ReplicasRun, ClientRun)
 
 ENOUGH: Final = 1000
 """A run of --minutes with this many seeds must have reached every coverage point."""
