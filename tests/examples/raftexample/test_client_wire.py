@@ -14,7 +14,7 @@ FRAMED = [
 ]
 
 
-async def bodies(*answers, then=b""):
+async def bodies(*answers, then=b"", host="127.0.0.1"):
     """Send a request for each answer. Its server writes that, later `then`, and closes."""
     left, found = list(answers), []
 
@@ -27,7 +27,7 @@ async def bodies(*answers, then=b""):
         writer.close()
 
     async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
-        wire, url = Wire(10, {}, None), f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/a"
+        wire, url = Wire(10, {}, None), f"http://{host}:{server.sockets[0].getsockname()[1]}/a"
         for _ in answers:
             try:
                 found.append((await wire.send("GET", url, b"", {}))[2])
@@ -51,3 +51,12 @@ def test_answer_that_is_cut_anywhere_leaves_the_outcome_unknown(answer):
 def test_what_arrives_on_an_idle_connection_is_no_answer():
     farewell = b"HTTP/1.1 408 Timeout\r\nContent-Length: 0\r\n\r\n"
     assert asyncio.run(bodies(FRAMED[0], FRAMED[0], then=farewell)) == [b"hello"] * 2
+
+
+def test_second_answer_to_one_request_is_not_taken_for_the_next():
+    other = OK + b"Content-Length: 5\r\n\r\nother"
+    assert asyncio.run(bodies(FRAMED[0] + other, FRAMED[0])) == [b"hello"] * 2
+
+
+def test_host_with_a_name_is_reached():
+    assert asyncio.run(bodies(FRAMED[0], host="localhost")) == [b"hello"]
