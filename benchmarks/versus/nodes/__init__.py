@@ -1,1 +1,1 @@
-"""Programs that are nodes of what is measured."""
+"""Programs that are nodes of what is measured, or their callers."""

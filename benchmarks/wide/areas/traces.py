@@ -11,6 +11,7 @@ from random import Random
 
 from benchmarks.wide.group import LONE_WRITE, Group
 from benchmarks.wide.use import VALUE, Baseline, Stopwatch, Use, expect, new_folder
+from pyraft.io.requests.stored import tagged
 from rafttest import run_trace
 from rafttest.__main__ import main
 from rafttest.record import RecordingNode
@@ -33,17 +34,17 @@ def _by_pytest(path: Path) -> None:
     expect(bool(run_trace(path)), True)
 
 
-def _begin(nodes: int = 3) -> list[str]:
+def _begin(nodes: int = 3, options: str = "") -> list[str]:
     voters = ",".join(str(id + 1) for id in range(nodes))
-    return [f"add-nodes {nodes} voters=({voters}) index=2", "campaign 1", "stabilize"]
+    return [f"add-nodes {nodes} voters=({voters}) index=2{options}", "campaign 1", "stabilize"]
 
 
 def _steady(count: int, stabilize: str = "stabilize") -> list[str]:
     return _begin() + [line for number in range(count) for line in (f"propose 1 w{number}", stabilize)]
 
 
-def _burst(count: int) -> list[str]:
-    return [*_begin(), *(f"propose 1 w{number}" for number in range(count)), "stabilize"]
+def _burst(count: int, options: str = "") -> list[str]:
+    return [*_begin(options=options), *(f"propose 1 w{number}" for number in range(count)), "stabilize"]
 
 
 def _with_trace(script: Script, call: Callable[[Path], None], size: int, has_outputs: bool = True) -> float:
@@ -101,6 +102,7 @@ def uses() -> Iterator[Use]:
         ("replay without logs", "write", 40, partial(_steady, stabilize="stabilize log-level=NONE"), replay),
         ("replay with an absent node", "write", 150, partial(_steady, stabilize="stabilize 1 3"), replay),
         ("replay of a burst", "write", 150, _burst, replay),
+        ("replay of a burst with pyraft's defaults", "write", 150, partial(_burst, options=" defaults=pyraft"), replay),
         ("replay of many nodes", "node", 7, _begin, replay),
         ("view", "write", 25, _steady, view),
         ("view of a burst", "write", 150, _burst, view),
@@ -113,6 +115,12 @@ def uses() -> Iterator[Use]:
         ("steady writes", "write", 200, Group.write),
         ("a burst", "write", 300, partial(_at_once, VALUE)),
         ("writes without a quorum", "write", 200, _without_quorum),
+        (
+            "commands of Requests",
+            "write",
+            200,
+            lambda group, count: group.write(count, data=tagged(b"", b'[["a", 1]]')),
+        ),
         ("long entries", "KiB", 200, _long_entries),
     ]
     large: Writes = partial(_at_once, VALUE * 8000)
