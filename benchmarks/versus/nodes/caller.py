@@ -1,7 +1,8 @@
 """`caller.py CLIENT HOST:PORT JOB`: put a job on a store through a Python client, `Cluster` or `aetcd`.
 
-Both run on asyncio's own loop, and all callers share one client. Each caller has its own key or lock, and `items`
-returns a dictionary. Imports nothing of `benchmarks`: the modules that it runs may be those of another checkout.
+Both run on asyncio's own loop, and all callers share one client. Each caller has its own key or lock. Our `items`
+returns a dictionary, whereas aetcd makes no object for a key that is only counted. Imports nothing of `benchmarks`: the
+modules that it runs may be those of another checkout.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ import json
 import os
 import sys
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sized
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from importlib import import_module
 from typing import Any, Final, NamedTuple
@@ -26,7 +27,7 @@ class Calls(NamedTuple):
 
     get: Callable[[bytes], Awaitable[Any]]
     put: Callable[[bytes, bytes], Awaitable[object]]
-    items: Callable[[bytes], Awaitable[dict[bytes, bytes]]]
+    items: Callable[[bytes], Awaitable[Sized]]
     lock: Callable[[bytes], AbstractAsyncContextManager[object]]
     hold_lease: Callable[[Callable[[], None]], Awaitable[None]]
     """Takes a lease, reports that by the function, and keeps it renewed. It returns if the lease is lost."""
@@ -49,9 +50,6 @@ async def _cluster(address: str) -> AsyncIterator[Calls]:
 
 @asynccontextmanager
 async def _aetcd(address: str) -> AsyncIterator[Calls]:
-    async def items(prefix: bytes) -> dict[bytes, bytes]:
-        return {one.key: one.value for one in await store.get_prefix(prefix)}
-
     async def hold_lease(on_granted: Callable[[], None]) -> None:
         lease = await store.lease(_TTL)
         on_granted()
@@ -61,7 +59,7 @@ async def _aetcd(address: str) -> AsyncIterator[Calls]:
 
     host, _, port = address.rpartition(":")
     async with import_module("aetcd").Client(host, int(port)) as store:
-        yield Calls(store.get, store.put, items, lambda key: store.lock(key, ttl=_TTL), hold_lease)
+        yield Calls(store.get, store.put, store.get_prefix, lambda key: store.lock(key, ttl=_TTL), hold_lease)
 
 
 async def _repeat(calls: Calls, job: dict[str, Any]) -> dict[str, object]:
