@@ -44,7 +44,8 @@ class NodeLike(Protocol):
         """Tell the node that you have persisted, sent and applied everything in the last Ready.
 
         Raises:
-            MisuseError: No Ready is waiting to be confirmed, or `Config.async_storage_writes` is set.
+            MisuseError: No Ready is waiting to be confirmed, or `Config.async_storage_writes` is set. Or you have not
+                saved the Ready, or not passed its membership changes to `apply_conf_change`.
         """
         ...
 
@@ -84,7 +85,8 @@ class NodeLike(Protocol):
 
         Raises:
             StepError: `m` is not such a response. The node is unchanged.
-            MisuseError: `Config.async_storage_writes` is not set.
+            MisuseError: `Config.async_storage_writes` is not set, or `m` confirms a write that you have not saved, or
+                membership changes that you have not passed to `apply_conf_change`.
         """
         ...
 
@@ -124,8 +126,8 @@ class NodeLike(Protocol):
     def apply_conf_change(self, change: AnyConfChange | None) -> ConfState:
         """Make a committed membership change take effect on this node. Call it when you apply the change's entry.
 
-        If your application rejects the change, skip this call. The node then logs a warning, which you can ignore.
-        Never skip the end of a joint configuration, which the leader would propose again without end.
+        If your application rejects the change, pass `ConfChange(node_id=0)` in its place, on every node.
+        Never reject the end of a joint configuration, which the leader would propose again without end.
 
         If a snapshot has arrived but is not on disk yet, the node keeps using the snapshot's configuration. This call
         still returns the configuration that results from your entry. Once the snapshot is on disk, skip all entries
@@ -221,7 +223,7 @@ class NodeLike(Protocol):
             peers: All initial members. The list must be the same on each of them.
 
         Raises:
-            MisuseError: The list is empty, a peer is invalid or listed twice, or the storage is not empty.
+            MisuseError: The list lacks this node, a peer is invalid or listed twice, or the storage is not empty.
             TypeError: An item of the list is not a `Peer`.
         """
         ...

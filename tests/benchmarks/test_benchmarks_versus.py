@@ -23,7 +23,7 @@ from benchmarks.versus.ours import Build
 from benchmarks.versus.profile import package_shares, read_stacks, shares
 from benchmarks.versus.results import Result, Run, Sample
 from benchmarks.versus.rows import DELETE, FAILOVER, GRANT, PERCENTILES, RESTART, ROWS, Load
-from benchmarks.versus.sides import Side, client_address, our_sides
+from benchmarks.versus.sides import Side, client_address, our_sides, peers
 from pyraft import COMPILED
 
 needs_nodes = pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
@@ -126,6 +126,18 @@ def test_cost_is_what_the_client_has_read_from_the_processes_of_all_nodes():
     assert measure(side, [load], 0.05, lambda _: None)[load] == Sample(42, 42)
 
 
+@pytest.mark.long
+@needs_nodes
+def test_python_client_reports_its_own_cost_of_each_call_and_that_of_the_nodes_for_a_fleet():
+    side = as_imported_here("Cluster")
+    loads = [
+        replace(row.ours, keys=0, leases=20) for row in ROWS if row.theirs.side == "aetcd" and row.ours.clients == 1
+    ]
+    *calls, fleet = measure(side, loads, 0.05, lambda _: None).values()
+    assert [0 < one.figure != one.microseconds for one in calls] == [True] * 4
+    assert 0 < fleet.figure == fleet.microseconds
+
+
 def test_benchmark_workloads_with_equal_settings_share_a_cluster_and_the_failover_workload_runs_last():
     kill, p99 = Load("etcd", FAILOVER, 1, keys=9), Load("etcd", "p99", 0, keys=9, rate=2)
     put, get = Load("etcd", "put", 1), Load("etcd", "get", 1)
@@ -221,7 +233,8 @@ def test_benchmark_against_a_baseline_checkout_alternates_both_and_checks_no_tar
     assert main(["--before", str(tmp_path)]) == 0
     assert checkouts == [ROOT, tmp_path]
     assert order[:4] == ["raftexample", "raftexample before", "host", "host before"]
-    assert order[12:22] == order[9::-1]  # without the two clusters with default snapshots
+    later = order[-(len(order) - 2) // 3 :]  # The two clusters with default snapshots run in the first round alone.
+    assert order[-2 * len(later) : -len(later)] == later[::-1]
     printed = capsys.readouterr().out
     assert re.search(r"host / host before: propose 16 \W+s\W+100\W+200\W+0\.50", printed)
     assert not re.search("kept|MISSED", printed)
@@ -335,6 +348,15 @@ def test_measure_returns_a_sample_per_propose_workload_and_raises_if_the_client_
 def test_benchmark_of_the_own_loop_example_measures_a_positive_proposal_rate():
     load = Load("own_loop counting", "propose", 4)
     assert measure(as_imported_here(load.side), [load], 0.2, lambda _: None)[load].figure > 0
+
+
+@pytest.mark.long
+@needs_nodes
+def test_pysyncobj_applies_each_request_that_it_answers_to_a_lone_caller_and_to_many():
+    pytest.importorskip("pysyncobj")
+    loads = [row.theirs for row in ROWS if row.theirs.side == "PySyncObj"]
+    samples = measure(peers()["PySyncObj"], loads, 0.2, lambda _: None)
+    assert {load.clients: sample.microseconds > 0 for load, sample in samples.items()} == {1: True, 256: True}
 
 
 @pytest.mark.long
