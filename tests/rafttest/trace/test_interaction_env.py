@@ -195,6 +195,32 @@ def test_configure_callback_sets_the_config_of_each_node() -> None:
     assert [node.config.pre_vote for node in env.nodes] == [False, True]
 
 
+def test_pyraft_defaults_are_those_of_config_and_options_override_them() -> None:
+    env = run("add-nodes 1 defaults=pyraft", "add-nodes 1 defaults=pyraft prevote=false inflight=5")
+    for node, options in zip(env.nodes, [{}, {"pre_vote": False, "max_inflight_msgs": 5}], strict=True):
+        given = {name: getattr(node.config, name) for name in ("id", "storage", "random", "logger")}
+        assert node.config == Config(election_tick=3, **given, **options)
+
+
+def test_unknown_defaults_are_a_mistake_in_the_trace() -> None:
+    with pytest.raises(CommandError, match="defaults is 'Pyraft'; expected etcd or pyraft"):
+        InteractionEnv().handle("add-nodes 1 defaults=Pyraft")
+
+
+@pytest.mark.parametrize(
+    ("option", "configure"),
+    [("defaults=pyraft", None), ("", lambda given: Config(id=given.id, storage=given.storage, logger=given.logger))],
+    ids=["defaults=pyraft", "configure"],
+)
+def test_every_node_with_pyrafts_defaults_campaigns_after_the_shortest_timeout(option, configure) -> None:
+    env = run(
+        f"add-nodes 20 voters=({','.join(map(str, range(1, 21)))}) index=2 {option}", env=InteractionEnv(configure)
+    )
+    for node in env.nodes:
+        env.handle(f"tick-election {node.id}")
+    assert env.handle("raft-state").count("StatePreCandidate") == 20
+
+
 def test_configure_callback_must_keep_the_node_id() -> None:
     env = InteractionEnv(lambda config: replace(config, id=config.id + 1))
     with pytest.raises(ValueError, match="configure must keep the id"):
