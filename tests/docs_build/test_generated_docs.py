@@ -1,9 +1,9 @@
-"""The site gets every generated block, and git has none of their text."""
+"""The site gets every generated block, and git has the text of few."""
 
 import dataclasses
 
 import pytest
-from generate_docs import BEGIN, ROOT, declared, filled
+from generate_docs import BEGIN, COMMITTED, ROOT, declared, emptied, filled
 
 from pyraft import Config
 from pyraft.host import GroupOptions, HostOptions
@@ -16,6 +16,13 @@ def test_each_generated_block_is_marked_once_and_filled_with_text():
     assert sorted(name for page in pages for name in BEGIN.findall(page)) == sorted(declared())
     site = "\n".join(map(filled, pages))
     assert [name for name, make in declared().items() if not make().strip() or make().strip() not in site] == []
+
+
+def test_only_the_committed_pages_have_generated_text_and_it_is_current():
+    for path in (ROOT / "docs").rglob("*.md"):
+        text = path.read_text()
+        expected = filled(emptied(text)) if path in COMMITTED else emptied(text)
+        assert text == expected, "run tests/docs_build/generate_docs.py"
 
 
 @pytest.mark.parametrize(

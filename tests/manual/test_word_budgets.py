@@ -11,7 +11,7 @@ THREE_USES = [
     *(f"docs/{name}.md" for name in ("raftexample", "traces", "reference/trace-commands", "recording")),
     *(f"examples/{name}.md" for name in ("own_loop/README", "raftexample/operating", "raftexample/reference")),
 ]
-MARKER = re.compile(r"^<!-- (generated|end): .* -->$", re.MULTILINE)
+GENERATED = re.compile(r"^<!-- generated: (\S+) -->$.*?^<!-- end: \1 -->$", re.MULTILINE | re.DOTALL)
 
 
 def written_pages():
@@ -27,6 +27,6 @@ def written_pages():
     ("pages", "budget"), [(written_pages, 60_000), (THREE_USES.copy, 16_000)], ids=["all pages", "the three uses"]
 )
 def test_the_written_words_stay_within_their_budget(pages, budget):
-    words = {name: len(MARKER.sub("", (ROOT / name).read_text(encoding="utf-8")).split()) for name in pages()}
+    words = {name: len(GENERATED.sub("", (ROOT / name).read_text(encoding="utf-8")).split()) for name in pages()}
     longest = sorted(words.items(), key=lambda item: -item[1])
     assert sum(words.values()) <= budget, "\n".join(f"{count:6} {name}" for name, count in longest)
