@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import errno
+import gc
 import importlib
 import io
 import os
@@ -71,6 +72,7 @@ def cli() -> int:
     # Make the current directory importable, for arguments such as `--machine bank:Bank`. It goes last so that its files
     # cannot shadow a library.
     sys.path.append("")
+    gc.freeze()  # The last collection, at exit, would be a twentieth of a short replay.
     return run_command("rafttest", main)
 
 

@@ -1,5 +1,7 @@
 """`run_trace`, which replays a trace from a user's test."""
 
+import subprocess
+import sys
 from collections.abc import Mapping
 from pathlib import Path
 
@@ -106,3 +108,17 @@ def test_trace_without_commands_raises_malformed_trace_error_even_with_a_given_e
     (tmp_path / "empty.txt").write_text("# nothing\n")
     with pytest.raises(MalformedTraceError, match="there is no command"):
         run_trace(tmp_path / "empty.txt", InteractionEnv())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("collects", [True, False])
+def test_replay_of_a_trace_imports_no_recorder_and_leaves_the_collector_as_it_was(collects: bool, tmp_path) -> None:
+    (path := tmp_path / "trace.txt").write_text("add-nodes 1\n----\nok\n")
+    program = f"""
+import gc, sys
+gc.enable() if {collects} else gc.disable()
+from rafttest.__main__ import main
+print(main(["replay", sys.argv[1]]), "rafttest.record" in sys.modules, gc.isenabled())
+"""
+    said = subprocess.run([sys.executable, "-c", program, path], capture_output=True, text=True, check=True).stdout
+    assert said.splitlines()[-1] == f"0 False {collects}"
