@@ -12,12 +12,14 @@ from typing import Final
 
 from pyraft import RaftError, Ready
 from raftpb.message import Entry, Message
+from rafttest.record.calls import PROPOSE
 from rafttest.record.format import Segment, read_segment
 from rafttest.record.output import Form, describe
 from rafttest.record.player import Difference, Input, Player
+from rafttest.view.commands import describe_commands
 from rafttest.view.inspect import core_of, state_of
 from rafttest.view.log import SharedLog
-from rafttest.view.timeline import WORLD, Kind, NodeState, Recorder, Section, Timeline
+from rafttest.view.timeline import WORLD, Kind, NodeState, Recorder, Section, Timeline, shortened
 
 _KINDS: Final[dict[str, Kind]] = {
     "advance": Kind.ANSWER,
@@ -47,7 +49,7 @@ class _RecordingWatcher(Player):
     def __init__(self, segment: Segment) -> None:
         super().__init__(segment)
         self.id = self.opening.node
-        self.timeline = Timeline("", unit="input", witness=self.id, nodes=[self.id])
+        self.timeline = Timeline("", unit="input", witness=self.id, nodes=[self.id], describe_data=describe_commands)
         self.recorder = Recorder(self.timeline, self._look)
         self._refusal: list[str] = []
         """The lines of the error with which the next message was refused; empty if it was accepted."""
@@ -87,7 +89,8 @@ class _RecordingWatcher(Player):
         if kind is Kind.RECEIVE:
             self._refusal = printed
             return
-        self.recorder.add(kind, one.number, self.id, "\n".join([str(one), *printed]))
+        text = f"propose {shortened(describe_commands(*one.arguments))}" if one.call is PROPOSE else str(one)
+        self.recorder.add(kind, one.number, self.id, "\n".join([text, *printed]))
 
     def stepping(self, m: Message) -> None:
         self._know(m.from_)
