@@ -35,9 +35,11 @@ function helpSheet(theme) {
     }
     return list;
   };
+  const fields = Object.entries(FIELDS_OF_SEARCH).map(([field, [example, finds]]) => [`${field}:${example}`, finds]);
+  const search = [...fields, ["#130", "go to that event"]];
   const columns = make("div", { class: "columns" });
   columns.append(
-    make("div", {}, make("h3", {}, "Keys"), keys(KEYS)),
+    make("div", {}, make("h3", {}, "Keys"), keys(KEYS), make("h3", {}, "Search: all words and fields must match"), keys(search)),
     make("div", {}, make("h3", {}, "Mouse"), keys(MOUSE), make("h3", {}, "Lanes: colour is the term"), rolesLegend(theme),
       make("h3", {}, "Logs"), logLegend()),
   );

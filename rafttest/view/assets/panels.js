@@ -2,6 +2,8 @@
 
 const ROW = 24;
 const MOST_ENTRIES = 60;
+const FIGURES_WIDTH = 542;
+const LEAST_LOG_WIDTH = 260;
 
 class Cluster {
   /** @param {HTMLElement} box @param {Timeline} timeline */
@@ -49,7 +51,8 @@ class Cluster {
     const known = states.filter((state) => state !== null);
     const last = Math.max(0, ...known.map((state) => state.last));
     const first = Math.min(last, ...known.map((state) => state.first));
-    const room = Math.max(120, this.box.clientWidth - 542);
+    const isNarrow = this.box.classList.toggle("narrow", this.box.offsetWidth < FIGURES_WIDTH + LEAST_LOG_WIDTH);
+    const room = Math.max(120, this.box.clientWidth - (isNarrow ? 22 : FIGURES_WIDTH));
     const fits = Math.floor(room / 26);
     this.isCut = last - first + 2 > fits;
     const ends = known.map((state) => state.last).filter((end) => end > 0).sort((a, b) => b - a);

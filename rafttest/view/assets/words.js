@@ -82,18 +82,22 @@ function when(timeline, event) {
 function haystack(event) {
   const m = event.message;
   const about = m === null ? "" : `${m.type} ${m.from}->${m.to} ${messageFacts(m).join(" ")} ${m.entries.map((e) => e.text).join(" ")}`;
-  return `${event.kind} ${headline(event)} ${event.text} ${about}`.toLowerCase();
+  return `${event.kind} ${headline(event)} ${event.text} ${about} ${event.state?.up ? roleWord(event.state.role) : ""}`.toLowerCase();
 }
 
-/** @type {Record<string, (event: Event, value: string) => boolean>} */
+/** By field: an example of a value, what it finds, and the test.
+ * @type {Record<string, [string, string, (event: Event, value: string) => boolean]>} */
 const FIELDS_OF_SEARCH = {
-  node: (event, value) => String(event.node) === value,
-  kind: (event, value) => event.kind.startsWith(value),
-  type: (event, value) => event.message !== null && shortType(event.message.type).toLowerCase() === value.replace(/^msg/, ""),
-  from: (event, value) => event.message !== null && String(event.message.from) === value,
-  to: (event, value) => event.message !== null && String(event.message.to) === value,
-  term: (event, value) => String(event.message?.term ?? event.state?.term ?? "") === value,
-  role: (event, value) => event.state !== null && event.state.role.toLowerCase().startsWith(value),
+  node: ["2", "events of a node", (event, value) => String(event.node) === value],
+  kind: ["crash", Object.keys(SIGNS).join(", "), (event, value) => event.kind.startsWith(value)],
+  type: ["MsgApp", "messages of exactly this type",
+    (event, value) => event.message !== null && shortType(event.message.type).toLowerCase() === value.replace(/^msg/, "")],
+  from: ["1", "messages from a node", (event, value) => event.message !== null && String(event.message.from) === value],
+  to: ["3", "messages to a node", (event, value) => event.message !== null && String(event.message.to) === value],
+  term: ["3", "the term of the message, or else of the node",
+    (event, value) => String(event.message?.term ?? event.state?.term ?? "") === value],
+  role: ["leader", "events of a leader, follower, candidate or pre-candidate",
+    (event, value) => event.state !== null && event.state.role.toLowerCase().startsWith(value.replace("-", ""))],
 };
 
 /** Whether an event has all the words, and all `field:value`. @param {string} query @returns {?(event: Event) => boolean} */
@@ -104,7 +108,7 @@ function matcher(query) {
     let text = "";
     return words.every((word) => {
       const [field, value] = word.split(":", 2);
-      if (value !== undefined && field in FIELDS_OF_SEARCH) return value === "" || FIELDS_OF_SEARCH[field](event, value);
+      if (value !== undefined && Object.hasOwn(FIELDS_OF_SEARCH, field)) return value === "" || FIELDS_OF_SEARCH[field][2](event, value);
       text ||= haystack(event);
       return text.includes(word);
     });

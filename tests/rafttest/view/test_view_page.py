@@ -45,6 +45,7 @@ def browser(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Browser]:
 @pytest.fixture(autouse=True)
 def quiet(browser: Browser) -> Iterator[None]:
     """No page complains, and none asks for anything but itself."""
+    browser.resize(1400, 900)
     browser.complaints.clear()
     browser.requests.clear()
     yield
@@ -281,13 +282,49 @@ def test_search_filters_the_event_list_and_enter_steps_through_matches(
     assert len(shown_numbers(browser)) == len(timeline.events)
 
 
+def test_search_wraps_round_in_both_directions(browser: Browser, small: tuple[Timeline, Path]) -> None:
+    browser.open(small[1])
+    browser.press("End")
+    browser.press("/")
+    browser.type("MsgVote term:3")
+    matches = shown_numbers(browser)
+    browser.press("Enter")
+    assert cursor(browser) == matches[0]
+    browser.press("Enter", SHIFT)
+    assert cursor(browser) == matches[-1]
+
+
+def test_help_lists_every_field_of_the_search_with_an_example(browser: Browser, small: tuple[Timeline, Path]) -> None:
+    timeline, path = small
+    browser.open(path)
+    browser.press("?", SHIFT)
+    keys = browser.run("[...document.querySelectorAll('#sheet kbd')].map((one) => one.textContent)")
+    assert [key.partition(":")[0] for key in keys if ":" in key] == [
+        "node",
+        "kind",
+        "type",
+        "from",
+        "to",
+        "term",
+        "role",
+    ]
+    leading = [at for at, event in enumerate(timeline.events) if event.state and event.state.role is Role.StateLeader]
+    for query in ("role:leader", "leader"):
+        browser.press("Escape")
+        browser.press("/")
+        browser.type(query)
+        assert shown_numbers(browser) == leading
+
+
+@pytest.mark.parametrize("query", ["nonsense", "colour:red", "__proto__:x", "constructor:x", "constructor:"])
 def test_search_without_matches_shows_a_no_event_matches_message(
-    browser: Browser, small: tuple[Timeline, Path]
+    browser: Browser, small: tuple[Timeline, Path], query: str
 ) -> None:
     _, path = small
     browser.open(path)
     browser.press("/")
-    browser.type("nonsense")
+    browser.type(query)
+    browser.press("Enter")
     assert shown_numbers(browser) == []
     assert text_of(browser, "#list") == "No event matches. Esc clears the search."
 
@@ -475,20 +512,42 @@ OUT_OF_REACH: Final = """[...document.querySelectorAll("button, input, #list, #d
 
 @pytest.mark.parametrize("size", [(390, 750), (390, 300), (720, 400), (920, 700), (1400, 300), (1400, 900)], ids=str)
 def test_every_button_and_panel_can_be_reached_in_a_small_window(browser: Browser, tmp_path: Path, size) -> None:
-    def resize(width, height):
-        browser.call(
-            "Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=1, mobile=False
-        )
-
     timeline = made_up(300)
     timeline.title = "seed 12345 of a program with a name that is rather long"
-    resize(*size)
-    try:
-        browser.open(written(tmp_path, timeline))
-        browser.click("#filters-button")
-        assert browser.run(OUT_OF_REACH) == []
-    finally:
-        resize(1400, 900)
+    browser.resize(*size)
+    browser.open(written(tmp_path, timeline))
+    browser.click("#filters-button")
+    assert browser.run(OUT_OF_REACH) == []
+
+
+CUT_OFF: Final = """[...document.querySelectorAll(".nodes td, td .log span, .row .what")].filter((one) => {
+  const range = document.createRange();
+  range.selectNodeContents(one.matches(".what") ? one.firstChild : one);  // The type of a message, without its facts.
+  const end = (one.matches(".log span") ? one : range).getBoundingClientRect().right;
+  return end > Math.min(innerWidth, one.closest("td, .what").getBoundingClientRect().right) + 1;
+}).map((one) => one.textContent)"""
+
+
+@pytest.mark.parametrize("width", [390, 520, 701, 800, 960, 1201, 1400])
+def test_logs_and_message_types_can_be_read_at_each_width(browser: Browser, small, width: int) -> None:
+    timeline, path = small
+    browser.resize(width, 900)
+    browser.open(path, f"#event={len(timeline.events) - 1}")
+    assert browser.run("document.querySelector('td.log-cell').clientWidth") >= 260
+    last = next(event.state for event in reversed(timeline.events) if event.node == 1)
+    assert [word for word in table(browser, 1)["log"].split() if word.isdigit()] == [str(one.term) for one in last.log]
+    assert browser.run(CUT_OFF) == []
+    assert browser.run("document.body.scrollWidth <= innerWidth")
+
+
+def test_long_comment_can_be_read_to_its_end(browser: Browser, tmp_path: Path) -> None:
+    (tmp_path / "trace.txt").write_text(f"# {'a long comment, ' * 100}the end\nadd-nodes 1\n----\nok\n")
+    browser.resize(390, 750)
+    browser.open(written(tmp_path, timeline_of_trace(tmp_path / "trace.txt")))
+    assert text_of(browser, "#caption").endswith("the end")
+    caption = "document.getElementById('caption')"
+    assert browser.run(f"{caption}.scrollWidth <= {caption}.clientWidth")
+    assert browser.run(f"getComputedStyle({caption}).overflowY") == "auto"
 
 
 def test_lanes_follow_the_cursor_in_a_frame_that_cannot_change_its_address(browser: Browser, tmp_path: Path) -> None:
