@@ -164,7 +164,7 @@ def test_new_member_can_reuse_the_address_of_a_removed_member(tmp_path: Path) ->
 
 
 @pytest.mark.long
-def test_promotion_and_demotion_succeed_and_invalid_changes_get_409(tmp_path: Path) -> None:
+def test_adding_promotes_but_never_demotes_and_invalid_changes_get_409(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with running(tmp_path, 1) as at:
             url = at.cluster.add(2).peer_url
@@ -178,6 +178,10 @@ def test_promotion_and_demotion_succeed_and_invalid_changes_get_409(tmp_path: Pa
 
             assert await ask(id=2, url=url, learner=True) == (204, ["voter", "learner"])
             assert await ask(id=2, url=url) == (204, ["voter", "voter"])
+            assert await ask(id=2, url=url, learner=True) == (409, ["voter", "voter"])
+            _, refusal = await at.ask("POST", 2, "/-/members", b'{"id": 2, "url": "", "learner": true}')
+            demotion = json.loads(refusal)["error"].partition("PATCH /-/members with ")[2].removesuffix(" does")
+            assert (await at.ask("PATCH", 1, "/-/members", demotion.encode()))[0] == 204
             assert await ask(id=2, url=url, learner=True) == (204, ["voter", "learner"])
             one = at.cluster.nodes[1].peer_url
             assert await ask(id=1, url=one, learner=True) == (409, ["voter", "learner"])
