@@ -3,7 +3,7 @@
     browser ─> this node ─> each member's /-/overview, with the browser's own token
 
 One node collects everything, because an operator may reach only that node, for example through a tunnel. Recent results
-are cached and shared between dashboards.
+are cached and shared between dashboards with the same token.
 """
 
 from __future__ import annotations
@@ -32,6 +32,7 @@ from pyraft.util.workers import outlive
 _ANSWER_SECONDS: Final = 0.8
 _SHARED_SECONDS: Final = 0.5
 _GROUPS_LISTED: Final = 200
+_REFUSAL: Final = {"refuses_token": True}
 
 
 class Overview:
@@ -51,8 +52,8 @@ class Overview:
         self._trusted = trusted
         self._more = more
         self._session: aiohttp.ClientSession | None = None
-        self._answers: dict[str, tuple[float, asyncio.Task[Mapping[str, object]]]] = {}
-        """A cache by group name: when the members were queried, and the task that collects their responses."""
+        self._answers: dict[tuple[str, str | None], tuple[float, asyncio.Task[Mapping[str, object]]]] = {}
+        """A cache by group name and token: when the members were queried, and the task that collects the responses."""
         self._is_closed = False
 
     async def close(self) -> None:
@@ -81,14 +82,14 @@ class Overview:
             raise NotServedError("this node is shutting down", may_still_happen=False)
         now = time.monotonic()
         self._answers = {
-            name: (at, task)
-            for name, (at, task) in self._answers.items()
+            key: (at, task)
+            for key, (at, task) in self._answers.items()
             if now - at <= _SHARED_SECONDS or not task.done()
         }
-        if group.name not in self._answers:
-            token = request.headers.get("Authorization")
-            self._answers[group.name] = now, asyncio.create_task(self._ask_all(group, token, is_secret=request.secure))
-        return answer_json(await outlive(self._answers[group.name][1]))
+        token = request.headers.get("Authorization")
+        if (key := (group.name, token)) not in self._answers:
+            self._answers[key] = now, asyncio.create_task(self._ask_all(group, token, is_secret=request.secure))
+        return answer_json(await outlive(self._answers[key][1]))
 
     def _own(self, group: Group) -> Mapping[str, object]:
         status = group.status()
@@ -133,6 +134,7 @@ class Overview:
         others = [member for member in members if member["id"] != self._host.node]
         replies = await asyncio.gather(*(self._ask(member, headers, scheme, group.name) for member in others))
         nodes = {member["id"]: node for member, node in zip(others, replies, strict=True)}
+        nodes |= {id: _hearsay(group, id) | _REFUSAL for id, node in nodes.items() if node is _REFUSAL}
         nodes[self._host.node] = self._own(group)
         return {
             "cluster": self._host.options.cluster,
@@ -145,7 +147,7 @@ class Overview:
     async def _ask(
         self, member: Mapping[str, object], headers: Mapping[str, str], scheme: str, group: str = ""
     ) -> Mapping[str, Any] | None:
-        """Fetch a member's overview. Return None if it does not answer, or its URL does not start with `scheme`."""
+        """Return a member's overview or `_REFUSAL`. None if it is silent, or its URL does not start with `scheme`."""
         if not str(member["client_url"]).lower().startswith(scheme):
             return None
         if self._session is None:
@@ -158,6 +160,8 @@ class Overview:
             async with self._session.get(
                 url, params={"group": group}, headers=headers, allow_redirects=False
             ) as answer:
+                if answer.status == 401:
+                    return _REFUSAL
                 reply = json.loads(await answer.read()) if answer.status == 200 else None
         except Exception:  # a peer's bad response or address must not crash this node
             return None
@@ -192,9 +196,7 @@ class AdminOverview(Overview):
         reachable = self._host.reachable()
         for member in found["members"]:
             if member["node"] is None and member["id"] in reachable:
-                role = "Leader" if member["id"] == group.leader else "Follower"
-                seen = {"id": member["id"], "role": role, "leader": group.leader, "term": group.term}
-                member["node"] = seen | {"is_hearsay": True, "diverged": [], "followers": {}}
+                member["node"] = _hearsay(group, member["id"])
         groups = self._host.groups
         leaders = [one.leader for one in groups.values() if not one.is_removed]
         return {
@@ -207,3 +209,10 @@ class AdminOverview(Overview):
                 "without_leader": leaders.count(0),
             },
         }
+
+
+def _hearsay(group: Group, id: int) -> dict[str, Any]:
+    """Describe a member that runs but gives no overview, as this node sees it."""
+    role = "Leader" if id == group.leader else "Follower"
+    seen = {"id": id, "role": role, "leader": group.leader, "term": group.term}
+    return seen | {"is_hearsay": True, "diverged": [], "followers": {}}

@@ -14,5 +14,5 @@ __all__ = ["Overview", "describe_store"]
 
 def describe_store(store: Store, traffic: Traffic) -> Mapping[str, object]:
     """Return the store's fields for the dashboard."""
-    counts = {"keys": len(store), "leases": len(store.leases.by_id)}
+    counts = {"keys": len(store), "leases": len(store.leases.by_id), "revision": store.revision}
     return {**counts, "bytes": store.size, "limit_bytes": store.max_bytes, "traffic": traffic.summary()}

@@ -3,8 +3,8 @@
 
 const shown = { cursors: [], next: null, asked: 0, drawn: "" };
 
-/* Control characters, and those that turn the direction of text, are shown by their numbers. */
-const visible = (text) => String(text).replace(/[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu, (one) => `\\u{${one.codePointAt(0).toString(16)}}`);
+/* Control characters, unusual spaces, and characters that turn the direction of text are shown by their numbers. */
+const visible = (text) => String(text).replace(/(?! )[\p{C}\p{Z}]/gu, (one) => `\\u{${one.codePointAt(0).toString(16)}}`);
 const moment = (seconds) => new Date(seconds * 1000).toLocaleString("sv");
 const whose = (one) => `${one.who || "unknown"}, token ${one.token}`;
 
@@ -43,15 +43,32 @@ const COLUMNS = {
   },
 };
 
-const cell = (tag, text) => Object.assign(document.createElement(tag), { textContent: visible(text) });
+const element = (tag, text) => Object.assign(document.createElement(tag), { textContent: visible(text) });
+
+/* The first column has a name. Its background shows spaces at either end. */
+function cell(label, text, isName) {
+  const made = document.createElement("td");
+  made.dataset.label = label;
+  made.append(element(isName || label === "Value" ? "code" : "span", text));
+  return made;
+}
+
+/* In a value, 1.0 stays different from 1. */
+function withExactValues(text) {
+  const page = fromJson(text);
+  const exact = JSON.parse(text, (_, value, context) => typeof value === "number" && context ? JSON.rawJSON(context.source) : value);
+  if (JSON.rawJSON) page.items.forEach((item, at) => { if ("value" in item) item.value = exact.items[at].value; });
+  return page;
+}
 
 function drawData(what, items) {
   const texts = items.map((item) => Object.values(COLUMNS[what]).map((read) => read(item)));
   if (shown.drawn === (shown.drawn = JSON.stringify([what, texts]))) return; /* a selection stays */
-  $("data-head").replaceChildren(...Object.keys(COLUMNS[what]).map((name) => Object.assign(cell("th", name), { scope: "col" })));
+  const labels = Object.keys(COLUMNS[what]);
+  $("data-head").replaceChildren(...labels.map((name) => Object.assign(element("th", name), { scope: "col" })));
   $("data-rows").replaceChildren(...texts.map((cells) => {
     const row = document.createElement("tr");
-    row.append(...cells.map((text) => cell("td", text)));
+    row.append(...cells.map((text, at) => cell(labels[at], text, at === 0)));
     return row;
   }));
 }
@@ -62,12 +79,11 @@ async function lookAtData() {
     after: shown.cursors.at(-1) || "", values: what === "keys" && $("data-values").checked });
   let page = { items: [], next: null }, said;
   try {
-    page = await ask("GET", `/-/${what}?${query}`);
+    page = await ask("GET", `/-/${what}?${query}`, undefined, withExactValues);
     said = `${page.items.length ? "" : `No ${what}. `}As node ${page.node} has it at index ${number.format(page.applied)}; it may be behind.`;
     if (page.level === 1 && what !== "keys") said += " Lock holders and job results are known from protocol version 2 on.";
   } catch (error) {
     said = error.status ? error.message : "This node does not answer.";
-    if (error.status === 403) $("token-open").hidden = false;
   }
   if (asked !== shown.asked) return;
   shown.next = page.next;

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
+from itertools import permutations
 from pathlib import Path
 
 import pytest
@@ -93,6 +94,12 @@ def test_dashboard_counts_the_leases_if_there_are_any(page: Browser, cluster: St
     until(page, ending, "")
 
 
+def test_store_card_shows_the_revision(page: Browser) -> None:
+    revision = page.run("fetch('/-/status').then((answer) => answer.json()).then((status) => status.revision)")
+    assert revision >= 20
+    until(page, text("#revision"), f"revision {revision}")
+
+
 def test_dashboard_offers_each_member_only_the_buttons_that_its_role_and_state_allow(
     page: Browser, cluster: StoreCluster
 ) -> None:
@@ -152,14 +159,57 @@ def test_dashboard_can_promote_a_learner_and_remove_a_dead_node(page: Browser, c
     assert cluster.nodes[1].group.members.voters == {1, 2, 3, 5}
 
 
-def test_refused_membership_change_shows_a_notice(page: Browser) -> None:
+def add(page: Browser, id: int, url: str, *, learner: bool = False) -> None:
     page.click("#add-open")
+    if learner:
+        page.click("#add-learner")
     page.run("document.querySelector('#add-id').focus()")
-    page.type("4")
+    page.type(str(id))
     page.run("document.querySelector('#add-url').focus()")
-    page.type("http://127.0.0.1:9")
+    page.type(url)
     page.press("Enter")
+
+
+def test_refused_membership_change_shows_a_notice(page: Browser) -> None:
+    add(page, 4, "http://127.0.0.1:9")
     until(page, f"{text('#notice')}.startsWith('Not done: ')", True)
+
+
+def test_adding_a_voter_as_a_learner_is_refused(page: Browser, cluster: StoreCluster) -> None:
+    add(page, 2, str(page.run("state.overview.members[1].url")), learner=True)
+    until(page, f"/^Not done: node 2 is a voter.*Make learner/.test({text('#notice')})", True)
+    assert 2 in cluster.nodes[1].group.members.voters
+
+
+def test_plots_draw_a_single_busy_second_and_no_label_over_another(page: Browser) -> None:
+    dots, boxes = page.run(
+        """(() => {
+            const { samples, events } = state, idle = { writes: 0, reads: 0, readsHalf: null, readsMost: null };
+            const time = (at, seconds) => ({ ...idle, at, writesHalf: seconds, writesMost: seconds && 2 * seconds });
+            state.samples = [time(58, null), time(59, 0.002), time(60, null)];
+            state.events = [1, 2, 3, 40, 55, 56, 57, 58, 59, 60].map((at) => ({ at, text: `node ${at} leads` }));
+            drawPlots();
+            Object.assign(state, { samples, events });
+            const box = (one) => ({ ...one.getBoundingClientRect().toJSON(), text: one.textContent });
+            return [$("time").querySelectorAll("circle").length, [...$("time").querySelectorAll(".label")].map(box)];
+        })()"""
+    )
+    assert dots == 2
+    assert {"node 60 leads", "node 1 leads"} <= {box["text"] for box in boxes}
+    for one, other in permutations(boxes, 2):
+        is_apart = (
+            one["right"] <= other["left"],
+            other["right"] <= one["left"],
+            abs(one["y"] - other["y"]) >= one["height"],
+        )
+        assert any(is_apart), (one, other)
+
+
+def test_leader_without_enough_answering_voters_is_not_said_to_bear_one_more_loss(page: Browser) -> None:
+    # The page can see this only until the leader notices it too.
+    members = "state.overview.members.map((one) => one.id < 3 ? one : { ...one, node: null })"
+    said = page.run(f"drawHealth({{ members: {members} }}, state.overview.members[0]); {text('#health')}")
+    assert said == "Nodes 3, 5 do not answer. Only 2 of 4 voters answer, and 3 are needed"
 
 
 def test_member_row_shows_the_software_version_only_if_members_run_different_versions(page: Browser) -> None:
@@ -223,21 +273,59 @@ def test_page_hides_actions_without_quorum_and_is_marked_stale_when_its_node_is_
         assert page.run("document.querySelector('#others a').href") == f"{other}/-/dashboard"
 
 
-def test_dashboard_prompts_for_a_token_when_authentication_is_enabled(tmp_path: Path, browser: Browser) -> None:
-    write_secret(tmp_path / "tokens", b"me read 0123456789abcdef\n")
+def sign_in(page: Browser, token: str) -> None:
+    if not page.run("document.querySelector('#token').open"):
+        page.click("#token-open")
+    page.type(token)
+    page.press("Enter")
+
+
+def test_dashboard_asks_for_a_token_refuses_any_unknown_one_and_signs_out(tmp_path: Path, browser: Browser) -> None:
+    token = "0123456789abcdef\N{EURO SIGN}"
+    write_secret(tmp_path / "tokens", f"me read {token}\n".encode())
     with StoreCluster(tmp_path, 1, f"--tokens-file={tmp_path}/tokens") as cluster:
         page = browser
         page.call("Page.navigate", url=f"{cluster.url(1)}/-/dashboard")
-        for token in ("0123456789abcdeX", "0123456789abcdef"):
+        for wrong in ("0123456789abcdeX", f"\u201c{token}\u201d\u200b\x01"):
             until(page, text("dialog[open] h2"), "This cluster asks for a token")
-            page.type(token)
-            page.press("Enter")
-            if token.endswith("X"):
-                until(page, text("#health"), "The token is not known here")
-                page.click("#token-open")
+            sign_in(page, wrong)
+            page.call("Page.reload")
+            until(page, text("#health"), "The token is not known here")
+        sign_in(page, token)
         until(page, text("#health"), "Its only member answers")
         page.click("#members .remove")
         page.click("#confirm-go")
         until(page, text("#notice"), "Not done: me has the role read; this needs admin")
         page.call("Page.reload")
         until(page, text("#health"), "Its only member answers")
+        page.click("#token-open")
+        page.run("document.querySelector('#sign-out').click()")
+        until(page, text("#health"), "A token is needed")
+        assert page.run("document.querySelectorAll('#members tr').length") == 0
+
+
+def test_token_that_members_refuse_is_shown_as_such_and_only_to_its_holder(tmp_path: Path, browser: Browser) -> None:
+    page, common, new = browser, "c" * 16, "n" * 16
+    for id in (1, 2, 3):
+        write_secret(tmp_path / f"tokens-{id}", (f"all admin {common}\n" + f"new admin {new}\n" * (id == 1)).encode())
+    with StoreCluster(tmp_path, 3, f"--tokens-file={tmp_path}/tokens-{{id}}") as cluster:
+        cluster.lead(2)
+        page.call("Page.navigate", url=f"{cluster.url(1)}/-/dashboard")
+        until(page, text("#health"), "A token is needed")
+        sign_in(page, new)
+        until(page, text("#health"), "Nodes 2, 3 do not accept your token, so figures are missing")
+        assert (page.run(text("#leader")), page.run(row(3, ".role"))) == ("Node 2", "Refuses your token")
+        assert page.run("document.querySelectorAll(`tr[data-id='3'] button:not([hidden])`).length") == 0
+        refusals = page.run(
+            f"""Promise.all({[new, common]}.map(async (token) => {{
+                const headers = {{ Authorization: `Bearer ${{token}}` }};
+                const answer = await fetch("/-/overview?all=true", {{ headers }});
+                return (await answer.json()).members.filter((one) => one.node?.refuses_token).length;
+            }}))"""
+        )
+        assert refusals == [2, 0]
+
+        (tmp_path / "tokens-1").write_text(f"all admin {common}\n")
+        until(page, text("#health"), "The token is not known here")
+        assert page.run("getComputedStyle(document.querySelector('main')).opacity") == "0.45"
+        assert "leads" not in str(page.run("document.title"))
