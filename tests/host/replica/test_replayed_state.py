@@ -230,7 +230,7 @@ def test_edited_async_code_stops_the_node():
     play(scenario, 1)
 
 
-def test_later_records_cost_no_sync(tmp_path, monkeypatch):
+def test_only_the_first_record_of_a_node_costs_syncs(tmp_path, monkeypatch):
     marks, syncs = Marks(DiskFiles(tmp_path)), []
     monkeypatch.setattr("pyraft.disk.directory.sync_directory", syncs.append)
     marks.leave(7, Reached(5, 2, 0, "aa", ""))
@@ -238,5 +238,6 @@ def test_later_records_cost_no_sync(tmp_path, monkeypatch):
     syncs.clear()
     for record in [Reached(9, 2, 0, "bb", "")] * 2 + [Reached(8, 3, 0, "cc", ""), None]:
         marks.leave(7, record)
-        assert marks.reached(7) == record
+        marks.leave(8, record)
+        assert marks.reached(7) == marks.reached(8) == record
     assert syncs == []
