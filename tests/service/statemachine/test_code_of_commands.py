@@ -1,6 +1,9 @@
 """Which edits count as other code for a command, and which programs a start refuses for the clock or chance."""
 
 import ast
+import importlib.util
+import marshal
+import sys
 
 import pytest
 from edited_programs import before_and_after, edited, loader
@@ -332,6 +335,50 @@ def test_cell_of_a_notebook_has_the_code_of_the_same_text_in_a_file(load):
     for statement in ast.parse(text).body:
         exec(compile(ast.Module([statement], []), module.__file__, "exec"), vars(module))
     assert Service(module.Shop).code_id == from_file
+
+
+def import_file(path, monkeypatch):
+    spec = importlib.util.spec_from_file_location(path.stem, path)
+    monkeypatch.setitem(sys.modules, spec.name, module := importlib.util.module_from_spec(spec))
+    spec.loader.exec_module(module)
+    return module
+
+
+SUMMING = """
+from pyraft.service import State, command
+
+class Shop(State):
+    total: int = 0
+
+    @command
+    def add(self, prices: list[int]) -> None:
+        for price in prices:
+            self.total += price
+"""
+
+
+def test_file_that_another_bugfix_release_of_python_has_compiled_is_not_edited(tmp_path, monkeypatch):
+    (path := tmp_path / "summing.py").write_text(SUMMING)
+    monkeypatch.setattr(sys, "dont_write_bytecode", False)
+    fresh = import_file(path, monkeypatch).Shop
+    tree = ast.parse(SUMMING)
+    (loop,) = (node for node in ast.walk(tree) if isinstance(node, ast.For))
+    ast.copy_location(loop.iter, loop)
+    with open(importlib.util.cache_from_source(path), "r+b") as cached:
+        cached.seek(16)  # past the header
+        cached.write(marshal.dumps(compile(tree, str(path), "exec", dont_inherit=True)))
+    code_id = Service(fresh).code_id
+    stale = import_file(path, monkeypatch).Shop
+    assert stale.add.__code__ != fresh.add.__code__
+    assert Service(stale).code_id == code_id
+
+
+def test_file_that_was_replaced_after_its_import_is_not_believed(tmp_path, monkeypatch):
+    (path := tmp_path / "summing.py").write_text(SUMMING)
+    monkeypatch.setattr(sys, "dont_write_bytecode", False)
+    running = import_file(path, monkeypatch).Shop
+    path.write_text(SUMMING.replace("+= price", "+= 2 * price"))
+    assert Service(running).code_id != Service(import_file(path, monkeypatch).Shop).code_id
 
 
 def test_names_without_effect_may_differ(load):
