@@ -1,15 +1,16 @@
 """Removed fields, copies, migrations and second reads, for each kind of record class."""
 
 from copy import copy
-from dataclasses import dataclass, make_dataclass
+from dataclasses import dataclass, field, make_dataclass
 from functools import cached_property
+from uuid import UUID, uuid4
 
 import msgspec
 import pytest
 from test_unknown_fields import ANN, BOB, JAM, TEA, Order, outcome
 from typing_extensions import TypedDict
 
-from pyraft.service import Table, UnknownFieldsError, copy_of
+from pyraft.service import StoredValueError, Table, UnknownFieldsError, copy_of
 
 attrs = pytest.importorskip("attrs")
 pydantic = pytest.importorskip("pydantic")
@@ -85,16 +86,90 @@ def test_a_field_declared_removed_is_dropped_on_write_only_from_records_whose_cl
     assert outcome(write, stored) == dict.fromkeys("ab", kept | {"lines": [{"item": "tea", "count": 2}]})
 
 
-@pytest.mark.parametrize(("removed", "expected"), [([], {"fax": ""}), (["fax"], {"currency": "EUR"})])
-def test_rewriting_a_record_with_an_unknown_field_stores_defaults_only_if_that_field_is_declared_removed(
-    removed, expected
-):
-    table = Table("t/", msgspec.defstruct("Account", [("currency", str, "EUR")]), removed=removed)
+def with_factory(kind, annotation, factory):
+    """Return a class of this `kind` with a `count`, and a field `extra` whose default comes from `factory`."""
+    if kind.endswith("struct"):
+        fields = [("count", int), ("extra", annotation, msgspec.field(default_factory=factory))]
+        return msgspec.defstruct("Record", fields, array_like=kind == "array struct")
+    if kind == "attrs":
+        body = {"__annotations__": {"count": int, "extra": annotation}, "extra": attrs.Factory(factory)}
+        return attrs.define(type("Record", (), body))
+    if kind == "model":
+        return pydantic.create_model(
+            "Record", count=(int, ...), extra=(annotation, pydantic.Field(default_factory=factory))
+        )
+    plain = make_dataclass("Record", [("count", int), ("extra", annotation, field(default_factory=factory))])
+    return plain if kind == "dataclass" else pydantic.dataclasses.dataclass(plain)
+
+
+WITH_FACTORIES = ["dataclass", "struct", "attrs", "model", "pydantic dataclass"]
+
+
+@pytest.mark.parametrize("removed", [[], ["fax"]])
+@pytest.mark.parametrize("kind", WITH_FACTORIES)
+def test_backfill_of_a_default_beside_an_unknown_field_is_stored_or_refused(kind, removed):
+    table = Table("t/", with_factory(kind, str, lambda: "EUR"), removed=removed)
 
     async def backfill(tx):
-        tx.set(table, "a", await tx.get(table, "a"))
+        record = await tx.get(table, "a")
+        record.extra = "EUR"
+        tx.set(table, "a", record)
 
-    assert outcome(backfill, {"a": {"fax": ""}}) == {"a": expected}
+    result = outcome(backfill, {"a": {"count": 1, "fax": ""}})
+    if kind == "pydantic dataclass" and not removed:
+        assert all(words in str(result) for words in ("'extra' is not stored", "removed="))
+    else:
+        assert result == {"a": {"count": 1, "extra": "EUR"} | ({} if removed else {"fax": ""})}
+
+
+@pytest.mark.parametrize("writes", [1, 2])
+@pytest.mark.parametrize("kind", ["model", "pydantic dataclass"])
+def test_update_adds_no_default_to_what_may_be_another_class_of_a_newer_union(kind, writes):
+    table = Table("t/", with_factory(kind, str, str))
+
+    async def update(tx):
+        for _ in range(writes):
+            record = await tx.get(table, "a")
+            record.count += 1
+            tx.set(table, "a", record)
+
+    assert outcome(update, {"a": {"count": 0, "iban": "DE"}}) == {"a": {"count": writes, "iban": "DE"}}
+
+
+@pytest.mark.parametrize("place", ["alone", "beside an unknown field", "in a list"])
+@pytest.mark.parametrize("kind", [*WITH_FACTORIES, "array struct"])
+def test_record_that_lacks_a_field_with_a_varying_default_is_refused_but_can_be_replaced(kind, place):
+    record = with_factory(kind, UUID, uuid4)
+    stored = [1] if kind == "array struct" else {"count": 1} | ({"fax": ""} if "unknown" in place else {})
+    table, stored = (Table("t/", list[record]), [stored]) if place == "in a list" else (Table("t/", record), stored)
+
+    async def read(tx):
+        await tx.get(table, "a")
+
+    async def calls_get(node):
+        await node.table(table).get("a")
+
+    async def calls_replace(node):
+        await node.table(table).delete("a")
+        await node.table(table).set("a", new := [record(count=2)] if place == "in a list" else record(count=2))
+        assert await node.table(table).get("a") == new
+
+    for function in (read, calls_get):
+        refusal = outcome(function, {"a": stored})
+        assert type(refusal) is StoredValueError
+        assert "lacks Record.extra" in str(refusal)
+    assert outcome(calls_replace, {"a": stored}).keys() == {"a"}
+
+
+@pytest.mark.parametrize("kind", WITH_FACTORIES)
+def test_field_with_a_varying_default_is_read_under_another_spelling(kind):
+    id = uuid4()
+
+    async def read(tx):
+        assert (await tx.get(Table("t/", with_factory(kind, UUID, uuid4)), "a")).extra == id
+
+    stored = {"a": {"count": 1, "Extra": str(id)}}
+    assert outcome(read, stored) == stored
 
 
 @each_kind
