@@ -4,6 +4,8 @@ Each row has edits of one program, as `edited_programs.before_and_after` takes t
 """
 
 import asyncio
+import sys
+import types
 
 import msgspec
 import pytest
@@ -228,6 +230,145 @@ async def test_edited_default_is_refused_after_a_kill_although_no_command_has_ru
     assert nodes[1].state(new.Shop).limit == 10
 
 
+async def sell_and_idle(nodes, version):
+    """Make a call, and wait until the nodes have recorded its outcome."""
+    await version.sell(nodes[1])
+    await asyncio.sleep(10)
+
+
+UNSEEN = {
+    "an import in a function": "return cents * PERCENT => from rates import percent; return cents * percent",
+    "getattr": "cents * PERCENT // 100 => cents * getattr(__import__('rates'), 'percent') // 100",
+}
+
+
+@pytest.mark.parametrize("more", [[], HARMLESS["a new field"]], ids=["alone", "beside a new field"])
+@pytest.mark.parametrize("name", UNSEEN)
+async def test_edit_that_no_hash_shows_is_refused_by_its_outcome(raft_cluster, versions, monkeypatch, name, more):
+    monkeypatch.setitem(sys.modules, "rates", rates := types.SimpleNamespace(percent=19))
+    old, new = versions(["<" + UNSEEN[name], *more])
+    nodes = await raft_cluster(old.app, size=1, replay=False)
+    await sell_and_idle(nodes, old)
+    rates.percent = 21
+    for _ in range(2):
+        with pytest.raises(NewerVersionError, match=r"another state.*earlier code and libraries"):
+            await restart(nodes[1], new)
+    rates.percent = 19
+    await nodes[1].restart(old.app)
+    assert await nodes[1].call(old.Shop.taxed) == 47
+    await nodes[1].stop()
+    rates.percent = 21
+    await nodes[1].restart(new.app)
+    await new.sell(nodes[1])
+    assert await nodes[1].call(new.Shop.taxed) == 47 + 52
+
+
+async def restart(node, version):
+    """Start a node, and raise the error with which it stops."""
+    await node.restart(version.app)
+    await asyncio.sleep(3)
+    if node.failure:
+        raise node.failure
+
+
+@pytest.mark.parametrize("own", [[], ["<" + DIGEST], ["<" + DIGEST, "<" + CAPTURE]], ids=["fields", "digest", "both"])
+async def test_false_statement_of_the_same_effect_is_refused_after_a_kill(raft_cluster, versions, own):
+    old, new = versions([*own, *TAX])
+    nodes = await raft_cluster(old.app, replay=False)
+    await sell_and_idle(nodes, old)
+    with pytest.raises(NewerVersionError, match="another state"):
+        await restart(nodes[3], Version(new.module, same_effect_as=[old.app.code_id]))
+    await restart(nodes[3], old)
+    assert [state["tax"] for state in await states(nodes)] == [47] * 3
+
+
+OTHER_DIGESTS = {
+    "a new field with a factory": [FIELD + "rates: list[int] = field(default_factory=lambda: [7])"],
+    "a new field that its own digest covers": ["<" + DIGEST, '"EUR" => "EUR"; gift: bool = False'],
+    "a capture that differs between processes": [
+        "<" + CAPTURE.replace("json.encode(self)", "json.encode(self) + b' ' * PAD"),
+        "<PERCENT = 19 => PERCENT = 19; PAD = 1",
+        "PAD = 1 => PAD = 2",
+    ],
+}
+
+
+@pytest.mark.parametrize("name", [*HARMLESS, *SAME_EFFECT, *OTHER_DIGESTS])
+async def test_deploy_that_keeps_each_effect_starts_after_a_kill(raft_cluster, versions, name):
+    old, new = versions((HARMLESS | SAME_EFFECT | OTHER_DIGESTS)[name])
+    if name in SAME_EFFECT:
+        new = Version(new.module, same_effect_as=[old.app.code_id])
+    nodes = await raft_cluster(old.app, size=1, replay=False)
+    await sell_and_idle(nodes, old)
+    await nodes.deploy(new.app, kill=True)
+    assert [state["tax"] for state in await states(nodes)] == [47]
+
+
+@pytest.mark.parametrize("kill", [False, True])
+async def test_edited_default_starts_if_only_keys_were_written_since_the_snapshot(raft_cluster, versions, kill):
+    old, new = versions(EDITS["the field self.limit"])
+    nodes = await raft_cluster(old.app, size=1, replay=False)
+    await old.sell(nodes[1])
+    await nodes[1].run(nodes[1].node.group.snapshot())
+    await nodes[1].kv.set("any", 1)
+    await asyncio.sleep(10)
+    await nodes.deploy(new.app, kill=kill)
+    assert nodes[1].state(new.Shop).limit == 10
+
+
+async def test_correction_of_a_refused_snapshot_starts_although_it_changes_a_class(raft_cluster, versions):
+    old, new = versions(["<self.door = Shut() => self.stock = Counter(self.stock)", "= Counter( => = dict("])
+    nodes = await raft_cluster(old.app, size=1, replay=False)
+    await sell_and_idle(nodes, old)
+    with pytest.raises(NotServedError, match="would change the state"):
+        await nodes[1].run(nodes[1].node.group.snapshot())
+    await nodes.deploy(Version(new.module, same_effect_as=[old.app.code_id]).app)
+    await nodes[1].run(nodes[1].node.group.snapshot())
+    assert nodes[1].state(new.Shop).stock == {"tea": -2}
+
+
+LATE = MORE + "@migration(2)\n    def raise_limit(self) -> None: self.limit = 20"
+SINCE_2 = "<" + MORE + "@command(since=2)\n    def refund(self) -> None: self.tax = 0"
+NO_MIGRATION = "@migration(2)\n    def take_deposit => def take_deposit"
+
+
+@pytest.mark.parametrize("before", [[], [SINCE_2, "<" + NO_MIGRATION]], ids=["a second one", "the first one"])
+async def test_migration_that_is_added_to_the_active_version_is_refused(raft_cluster, versions, before):
+    old, late = versions([*before, LATE])
+    _, corrected = versions([*before, LATE.replace("(2)", "(3)")])
+    nodes = await raft_cluster(old.app, replay=False)
+    await old.sell(nodes[1])
+    await nodes[1].stop()
+    for version in (late, Version(late.module, same_effect_as=[old.app.code_id])):
+        with pytest.raises(NewerVersionError, match=r"Shop\.raise_limit would never run.*@migration\(3\)"):
+            await restart(nodes[1], version)
+    await restart(nodes[1], corrected)
+    await nodes.deploy(corrected.app)
+    await nodes[1].upgrade()
+    assert [state["limit"] for state in await states(nodes)] == [20] * 3
+
+
+OLD_MIGRATIONS = {
+    "deleted": [SINCE_2, NO_MIGRATION],
+    "deleted beside another": ["<" + LATE, NO_MIGRATION],
+    "renamed": ["def take_deposit => def keep_deposit"],
+    "edited": EDITS["self.take_deposit"],
+}
+
+
+@pytest.mark.parametrize("name", OLD_MIGRATIONS)
+async def test_migration_that_has_run_may_change_and_be_rolled_back(raft_cluster, versions, name):
+    old, new = versions(OLD_MIGRATIONS[name])
+    nodes = await raft_cluster(old.app, size=1, replay=False)
+    for version in (new, old, new):
+        await nodes.deploy(version.app)
+        await version.sell(nodes[1])
+    await nodes.deploy(new.app, kill=True)
+    await nodes.deploy(old.app)
+    await nodes.add()
+    assert [(state["deposit"], state["tax"]) for state in await states(nodes)] == [({"cents": 500}, 3 * 47)] * 2
+
+
 @pytest.mark.parametrize("name", MISREADINGS)
 async def test_code_that_would_misread_a_snapshot_is_refused(raft_cluster, versions, name):
     old, new = versions(MISREADINGS[name])
@@ -283,10 +424,23 @@ async def test_node_that_has_missed_a_call_refuses_the_edit(raft_cluster, versio
     await old.sell(nodes[1])
     await nodes[3].restart(new.app)
     await nodes.until(lambda: nodes[3].failure)
-    assert "differs in PERCENT" in str(nodes[3].failure)
+    assert all(words in str(nodes[3].failure) for words in ("differs in PERCENT", "stop its calls", "since="))
     await old.sell(nodes[1])
     await nodes[3].restart(old.app)
     assert [state["tax"] for state in await states(nodes)] == [2 * 47] * 3
+
+
+async def test_edited_command_rolls_while_only_other_commands_are_called(raft_cluster, versions):
+    old, new = versions([*TAX, "<" + MORE + "@command\n    def widen(self) -> None: self.limit += 1"])
+    nodes = await raft_cluster(old.app, replay=False)
+    client = nodes.client()
+    await old.sell(client)
+    for node in nodes:
+        await node.stop()
+        await client.call(old.Shop.widen)
+        await restart(node, new)
+    await new.sell(nodes[1])
+    assert [(state["limit"], state["tax"]) for state in await states(nodes)] == [(13, 47 + 52)] * 3
 
 
 @pytest.fixture
