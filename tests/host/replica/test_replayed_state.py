@@ -95,6 +95,22 @@ def test_node_starts_with_the_same_outcome_or_one_that_the_program_accepts(befor
     play(scenario, 1)
 
 
+@pytest.mark.slow
+def test_many_new_groups_answer_first_and_record_their_digests_afterwards():
+    async def scenario(hosts):
+        names = [f"g{number}" for number in range(600)]
+        await hosts.start(1)
+        await asyncio.gather(*(hosts.open_group(1, name) for name in names))
+        await asyncio.gather(*(hosts.propose(1, name=name) for name in names))
+        groups, marks = [hosts.group(1, name) for name in names], hosts.snapshots[1].marks
+        await hosts.until(lambda: sum(one.driver.is_resting for one in groups) > 200)
+        assert sum(marks.reached(one.driver.group) is not None for one in groups) < 50
+        await asyncio.sleep(7)
+        assert all(marks.reached(one.driver.group).entry == one.status().applied for one in groups)
+
+    play(scenario, 1)
+
+
 def test_replay_is_compared_at_a_membership_change():
     async def scenario(hosts):
         await outcome(hosts, Notebook)

@@ -40,9 +40,8 @@ class Stall:
         replica = self._replica
         self._clock += ticks
         # An entry that is not on this disk yet cannot be applied. `SlowDisk` handles that delay.
-        commit = min(replica.node.basic_status().commit, replica.storage.last_index())
-        applied = replica.state.applied
-        if commit <= applied:
+        applied, last = replica.state.applied, replica.storage.last_index()
+        if last <= applied or (commit := min(replica.node.basic_status().commit, last)) <= applied:
             self._waiting = None
             return []
         waiting = self._waiting = self._waiting or deque()
