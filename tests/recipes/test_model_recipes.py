@@ -195,8 +195,8 @@ class PricedWithNote(Priced):
     note: str = ""
 
 
-@pytest.mark.parametrize(("model", "cents"), [(PricedWithNote, 100), (Priced, None)], ids=["newest", "older"])
-def test_backfill_stores_a_default_only_with_the_newest_model(model, cents):
+@pytest.mark.parametrize("model", [PricedWithNote, Priced], ids=["newest", "older"])
+def test_backfill_stores_a_default_and_keeps_the_other_fields(model):
     table = Table("shop/", model, removed=["unused"])
 
     async def backfill(tx):
@@ -204,7 +204,7 @@ def test_backfill_stores_a_default_only_with_the_newest_model(model, cents):
         product.cents = 100
         tx.set(table, "tea", product)
 
-    assert stored_after(backfill, {"unused": 1, "note": "needed"}).get("cents") == cents
+    assert stored_after(backfill, {"unused": 1, "note": "needed"}) == {"cents": 100, "note": "needed"}
 
 
 # -- another type
