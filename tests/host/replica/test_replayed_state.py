@@ -95,6 +95,22 @@ def test_node_starts_with_the_same_outcome_or_one_that_the_program_accepts(befor
     play(scenario, 1)
 
 
+@pytest.mark.slow
+def test_many_new_groups_answer_first_and_record_their_digests_afterwards():
+    async def scenario(hosts):
+        names = [f"g{number}" for number in range(600)]
+        await hosts.start(1)
+        await asyncio.gather(*(hosts.open_group(1, name) for name in names))
+        await asyncio.gather(*(hosts.propose(1, name=name) for name in names))
+        groups, marks = [hosts.group(1, name) for name in names], hosts.snapshots[1].marks
+        await hosts.until(lambda: sum(one.driver.is_resting for one in groups) > 200)
+        assert sum(marks.reached(one.driver.group) is not None for one in groups) < 50
+        await asyncio.sleep(7)
+        assert all(marks.reached(one.driver.group).entry == one.status().applied for one in groups)
+
+    play(scenario, 1)
+
+
 def test_replay_is_compared_at_a_membership_change():
     async def scenario(hosts):
         await outcome(hosts, Notebook)
@@ -230,7 +246,7 @@ def test_edited_async_code_stops_the_node():
     play(scenario, 1)
 
 
-def test_later_records_cost_no_sync(tmp_path, monkeypatch):
+def test_only_the_first_record_of_a_node_costs_syncs(tmp_path, monkeypatch):
     marks, syncs = Marks(DiskFiles(tmp_path)), []
     monkeypatch.setattr("pyraft.disk.directory.sync_directory", syncs.append)
     marks.leave(7, Reached(5, 2, 0, "aa", ""))
@@ -238,5 +254,6 @@ def test_later_records_cost_no_sync(tmp_path, monkeypatch):
     syncs.clear()
     for record in [Reached(9, 2, 0, "bb", "")] * 2 + [Reached(8, 3, 0, "cc", ""), None]:
         marks.leave(7, record)
-        assert marks.reached(7) == record
+        marks.leave(8, record)
+        assert marks.reached(7) == marks.reached(8) == record
     assert syncs == []
