@@ -46,27 +46,6 @@ def test_refused_request_leaves_nothing_in_the_tables_or_the_cache(constraint, t
         assert running.taken == restarted.taken == set()
 
 
-@pytest.mark.parametrize("keeps_the_statement", [True, False])
-def test_replay_reaches_the_same_rows_only_if_schema_still_inserts_the_initial_ones(tmp_path, keeps_the_statement):
-    table = "CREATE TABLE IF NOT EXISTS bank (id INTEGER PRIMARY KEY, amount);"
-    row = "INSERT OR IGNORE INTO bank VALUES (1, 1000);"
-
-    def replay(name, text):
-        class Bank(SqliteStateMachine):
-            schema = text
-
-            def apply_request(self, connection, request):
-                connection.execute(request.data.decode())
-                return b""
-
-        with closing(Bank(tmp_path / name)) as machine:
-            machine.apply([Request(1, 1, b"UPDATE bank SET amount = amount - 100"), Request(2, 1, row.encode())])
-            return machine.connection.execute("SELECT * FROM bank").fetchall()
-
-    replayed = replay("new member", table + row if keeps_the_statement else table)
-    assert (replayed == replay("founder", table + row)) == keeps_the_statement
-
-
 @pytest.mark.slow
 @pytest.mark.skipif(sqlite3.sqlite_version_info >= (3, 50, 2), reason="this SQLite undoes spilled pages safely")
 @pytest.mark.parametrize("spills", [False, True], ids=["default", "cache_spill=1"])

@@ -59,7 +59,7 @@ class ConnectionSettings:
     def in_memory(self, query: Query) -> list[str]:
         """Return the names of the attached in-memory databases that are not empty."""
         names = [name for name, file in self.attached.items() if not file]
-        return [name for name in names if query(f"PRAGMA {_quoted(name)}.page_count")[0][0]]
+        return [name for name in names if query(f"PRAGMA {quoted(name)}.page_count")[0][0]]
 
     def put(self, query: Query) -> list[str]:
         """Apply these settings to a connection; return human-readable descriptions of what had to be changed."""
@@ -71,12 +71,12 @@ class ConnectionSettings:
         present = ConnectionSettings.of(query)
         for name, file in self.attached.items():
             if name not in present.attached:
-                query(f"ATTACH ? AS {_quoted(name)}", file)
+                query(f"ATTACH ? AS {quoted(name)}", file)
         if present.temporary != self.temporary:
             changed.append("a TEMP table, view or trigger")
             query("PRAGMA defer_foreign_keys=ON")  # the tables may refer to each other
             for one in present.temporary:
-                query(f"DROP {one.kind} IF EXISTS temp.{_quoted(one.name)}")
+                query(f"DROP {one.kind} IF EXISTS temp.{quoted(one.name)}")
             for one in sorted(self.temporary, key=lambda one: one.kind == "trigger"):
                 _create(query, one)
             query("PRAGMA defer_foreign_keys=OFF")
@@ -94,25 +94,26 @@ def _pragmas(query: Query) -> dict[str, int]:
 
 
 def _columns(query: Query, table: str) -> list[str]:
-    return [_quoted(column[1]) for column in query(f"PRAGMA temp.table_info({_quoted(table)})")]
+    return [quoted(column[1]) for column in query(f"PRAGMA temp.table_info({quoted(table)})")]
 
 
 def _rows(query: Query, kind: str, name: str, sql: str) -> list[Any]:
     if kind != "table" or sql.startswith(_VIRTUAL):  # a virtual table keeps its rows in ordinary tables
         return []
-    return query(f"SELECT {', '.join(_columns(query, name))} FROM temp.{_quoted(name)}")
+    return query(f"SELECT {', '.join(_columns(query, name))} FROM temp.{quoted(name)}")
 
 
 def _create(query: Query, one: _Temporary) -> None:
     if one.sql.startswith(_VIRTUAL):
         query(f"{_VIRTUAL}temp.{one.sql.removeprefix(_VIRTUAL)}")
     elif one.kind == "table" and _columns(query, one.name):  # a virtual table has already created this table
-        query(f"DELETE FROM temp.{_quoted(one.name)}")
+        query(f"DELETE FROM temp.{quoted(one.name)}")
     else:
         query(_CREATE.sub("CREATE TEMP ", one.sql))
     for row in one.rows:
-        query(f"INSERT INTO temp.{_quoted(one.name)} VALUES ({', '.join('?' * len(row))})", *row)
+        query(f"INSERT INTO temp.{quoted(one.name)} VALUES ({', '.join('?' * len(row))})", *row)
 
 
-def _quoted(name: str) -> str:
+def quoted(name: str) -> str:
+    """Return `name` as an identifier of SQL."""
     return '"' + name.replace('"', '""') + '"'
