@@ -183,7 +183,7 @@ class Made:
     [
         pytest.param(GroupOptions(catch_up_entries=0), 99, 11, id="nothing is kept"),
         pytest.param(GroupOptions(catch_up_entries=3), 99, 8, id="so many entries are kept"),
-        pytest.param(GroupOptions(catch_up_entries=100), 99, 1, id="everything is kept"),
+        pytest.param(GroupOptions(catch_up_entries=100), 99, 2, id="all but the first entry are kept"),
         pytest.param(GroupOptions(catch_up_entries=100, catch_up_bytes=35), 99, 9, id="so many bytes are kept"),
         pytest.param(GroupOptions(catch_up_entries=3), 5, 5, id="a follower needs more"),
         pytest.param(GroupOptions(catch_up_entries=0, slow_follower_bytes=50), 5, 8, id="it gets so many bytes"),
