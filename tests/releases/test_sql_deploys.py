@@ -3,18 +3,22 @@
 import asyncio
 import json
 import shutil
-from contextlib import suppress
+import sqlite3
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
 from mixed_cluster import SECONDS, Nodes
 from released_code import NEWEST, TODAY, run
+from sql_orders import variant
 
 from pyraft.admin import AdminClient, UnavailableError
 from pyraft.host import Client
 
 pytestmark = [pytest.mark.long, pytest.mark.posix]
 
+V0_19 = "986f724d"
+"""The only release that has a history of seeds alone, and the last in which a rebuild deletes rows."""
 REBUILD = """
     CREATE TABLE new_users (id PRIMARY KEY, name NOT NULL); INSERT INTO new_users SELECT id, name FROM users;
     DROP TABLE users; ALTER TABLE new_users RENAME TO users;
@@ -137,7 +141,7 @@ def test_states_of_the_release_roll_forward_back_and_forward_again_through_kills
 
 def test_node_that_replays_a_rebuild_which_has_deleted_rows_in_0_19_stops(tmp_path):
     async def scenario():
-        nodes.run("986f724d", 1)
+        nodes.run(V0_19, 1)
         async with nodes.client(1) as client:
             await client.propose(b"1")
             assert await client.propose(f"PRAGMA foreign_keys = OFF; {REBUILD}".encode()) == b"done"
@@ -147,3 +151,43 @@ def test_node_that_replays_a_rebuild_which_has_deleted_rows_in_0_19_stops(tmp_pa
         asyncio.run(scenario())
         shutil.rmtree(nodes.nodes[1].data / "state")
         assert "now give another state or other replies" in run(TODAY, *nodes.arguments(1), code=1)
+
+
+TABLE = "CREATE TABLE IF NOT EXISTS orders (item PRIMARY KEY);"
+SEED = "INSERT OR IGNORE INTO orders VALUES ('seed');"
+SAVE_AND_DIE = """
+import os, sys
+from pyraft.host import Request, SqliteStateMachine
+
+class Orders(SqliteStateMachine):
+    schema = sys.argv[2]
+
+    def set_up_connection(self, connection):
+        connection.executescript(sys.argv[3])
+
+    def apply_request(self, connection, request):
+        connection.execute("UPDATE orders SET item = 'kept'")
+        return b""
+
+orders = Orders(sys.argv[1])
+orders.apply([Request(1, 1, b"")])
+orders.save(b"1")
+os._exit(0)
+"""
+
+
+def test_history_of_0_19_tells_its_seed_from_an_edited_one_also_after_a_rollback(tmp_path):
+    for _ in range(2):
+        run(V0_19, "-c", SAVE_AND_DIE, tmp_path, TABLE + SEED, "")
+        with pytest.raises(sqlite3.OperationalError, match="new or edited statement"):
+            variant(schema=TABLE + SEED.replace("seed", "other"))(tmp_path)
+        with closing(variant(schema=TABLE + SEED)(tmp_path)) as orders:
+            assert orders.column() == ["kept"]
+
+
+def test_seed_that_0_19_has_run_in_set_up_connection_is_refused_until_it_is_moved_into_schema(tmp_path):
+    run(V0_19, "-c", SAVE_AND_DIE, tmp_path, "", TABLE + SEED)
+    with pytest.raises(sqlite3.OperationalError, match="into `schema`"):
+        variant(schema="", set_up_connection=lambda _, connection: connection.executescript(TABLE + SEED))(tmp_path)
+    with closing(variant(schema=TABLE + SEED)(tmp_path)) as orders:
+        assert orders.column() == ["kept"]
