@@ -117,7 +117,7 @@ def play(scenario, directory):
             finally:
                 await nodes.stop(*nodes.hosts)
 
-    run(closed())
+    run(closed(), seconds=40)
 
 
 @pytest.mark.slow

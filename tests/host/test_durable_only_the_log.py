@@ -5,7 +5,7 @@ from contextlib import closing
 
 import pytest
 from disk_setup import killed
-from sql_orders import Orders
+from sql_orders import Orders, variant
 
 from pyraft.host import Request
 
@@ -345,12 +345,15 @@ def test_open_cursor_shows_nothing_of_a_later_request(orders):
     assert cursor.fetchall() == [("second",), ("third",), ("fourth",)]
 
 
-def test_request_may_drop_the_hosts_table_and_a_seed_stays_deleted(orders, tmp_path):
-    assert orders.run("DROP TABLE pyraft_saved; DELETE FROM orders") == ""
-    assert orders.run("INSERT INTO orders VALUES ('next')") == ""
-    orders.save(b"2")
-    with closing(Orders(killed(tmp_path / "state", tmp_path / "killed"))) as restarted:
-        assert (restarted.saved(), restarted.column()) == (b"2", ["next"])
+def test_request_may_drop_the_hosts_table_and_schema_does_not_run_again(tmp_path):
+    kind = variant(schema=Orders.schema + "CREATE TABLE gone (a)")
+    with closing(kind(tmp_path / "state")) as orders:
+        assert orders.run("DROP TABLE pyraft_saved; DROP TABLE gone") == ""
+        assert orders.run("INSERT INTO orders VALUES ('next')") == ""
+        orders.save(b"2")
+        with closing(kind(killed(tmp_path / "state", tmp_path / "killed"))) as restarted:
+            assert (restarted.saved(), restarted.column()) == (b"2", ["first", "next"])
+            assert restarted.column("PRAGMA table_info(gone)") == []
 
 
 @pytest.mark.parametrize(("level", "expected"), [("OFF", 1), ("FULL", 2)])

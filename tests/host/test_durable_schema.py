@@ -70,19 +70,19 @@ def test_seed_is_not_repeated_after_a_kill_before_the_first_save(tmp_path):
         "CREATE UNIQUE INDEX one ON orders (length(item))",
         "CREATE TRIGGER t AFTER INSERT ON orders BEGIN SELECT 1; END",
         "CREATE TABLE counted AS SELECT count(*) FROM orders",
-        "CREATE TABLE copy (item PRIMARY KEY); INSERT INTO copy SELECT * FROM orders",
+        "CREATE TABLE copy (note); INSERT INTO copy SELECT * FROM notes",
         "CREATE VIRTUAL TABLE words USING fts5(item, content=orders); INSERT INTO words (words) VALUES ('rebuild')",
         "CREATE TABLE orders (item, note)",
         "PRAGMA User_Version = 2",
     ],
 )
 def test_deploy_that_concerns_an_existing_table_is_refused_and_leaves_nothing(tmp_path, change):
-    saved = save_kept(Orders, tmp_path)
-    harmless = "BEGIN; CREATE TABLE roles (name); COMMIT; PRAGMA synchronous = FULL;"
+    saved = save_kept(variant(schema=TABLE + "CREATE TABLE notes (note); INSERT INTO notes VALUES (1)"), tmp_path)
+    harmless = "CREATE TABLE roles (name); BEGIN; INSERT INTO roles VALUES (1); COMMIT; PRAGMA synchronous = FULL;"
     for _ in range(2):
         with pytest.raises(sqlite3.OperationalError, match=r"new or edited statement.*`migrations`"):
             variant(schema=TABLE + harmless + change)(tmp_path)
-    with closing(Orders(tmp_path)) as restarted:
+    with closing(variant(schema=TABLE)(tmp_path)) as restarted:
         assert contents(restarted) == saved
 
 
