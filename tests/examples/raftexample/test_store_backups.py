@@ -229,3 +229,44 @@ def test_backup_gets_all_keys_from_one_export_and_the_client_raises_on_a_truncat
         monkeypatch.setattr(exports, "_pieces", lambda *copy: [b"".join(pieces(*copy))[:-5]])
         with pytest.raises(UnavailableError, match="3 of its 4 keys"):
             asyncio.run(export(cluster))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("writes", "has_id"), [(1, True), (9, True), (1, False)])
+def test_backup_of_a_store_that_has_begun_anew_keeps_the_earlier_file_once(tmp_path, ctl, caplog, writes, has_id):
+    (folder := tmp_path / "backups").mkdir()
+    with StoreCluster(tmp_path / "lost", 1) as cluster:
+        for key in "abc":
+            ctl(cluster, "put", key, "good")
+        assert ctl(cluster, "backup", folder / "file")[0] == 0
+    if not has_id:
+        pairs, revision, _ = backup_file.read(folder / "file")
+        backup_file.write(folder / "file", revision, dict(pairs))
+    good = (folder / "file").read_bytes()
+    with StoreCluster(tmp_path / "empty", 1) as cluster:
+        for _ in range(writes):
+            ctl(cluster, "put", "new", "1")
+        assert [ctl(cluster, "backup", folder / "file")[0] for _ in range(2)] == [0, 0]
+    assert sorted(path.name for path in folder.iterdir()) == ["file", "file.1.old"]
+    assert ((folder / "file.1.old").read_bytes(), backup_file.read(folder / "file").pairs) == (good, [(b"new", b"1")])
+    assert caplog.text.count("is kept as file.1.old") == 1
+
+
+@pytest.mark.parametrize(("first", "second"), [("id", "id"), ("id", "id-mark"), ("", "id-mark")])
+def test_backups_of_one_store_leave_one_file_even_if_the_older_one_ends_last(tmp_path, first, second):
+    backup_file.write(file := tmp_path / "file", 5, VALUES, store=first)
+    earlier = backup_file.origin_of(file)
+    for revision in (7, 6):
+        backup_file.write(file, revision, VALUES, store=second, earlier=earlier)
+    assert (list(tmp_path.iterdir()), backup_file.origin_of(file)) == ([file], (second, 6))
+
+
+@pytest.mark.parametrize("data", [b"", b"\xff\0", b"[]", b'{"backup": 1}', b'{"backup": {"revision": "9"}}', b"{"])
+def test_file_that_is_no_backup_has_no_origin(tmp_path, data):
+    (tmp_path / "file").write_bytes(data)
+    assert backup_file.origin_of(tmp_path / "file") is None
+
+
+def test_backup_keeps_its_origin_in_another_encoding(file):
+    file.write_text(file.read_text(), "utf-16")
+    assert backup_file.origin_of(file) == ("", 18)
