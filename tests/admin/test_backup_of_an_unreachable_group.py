@@ -13,9 +13,13 @@ from pyraft.host.backup import verify_all
 def test_group_of_a_member_that_is_down_keeps_its_earlier_file_and_a_destroyed_one_does_not(
     tmp_path, caplog, is_command
 ):
+    said = []
+
     async def back_up(nodes):
         if is_command:
-            assert (await nodes.at(1, "backup", tmp_path / "set", "--all")).code == 0
+            done = await nodes.at(1, "backup", tmp_path / "set", "--all")
+            assert done.code == (0 if 3 in nodes.hosts else 3)
+            said.append(done.err)
         else:
             async with AdminClient(nodes.servers[1].url) as admin:
                 await admin.backup_all(tmp_path / "set")
@@ -34,7 +38,7 @@ def test_group_of_a_member_that_is_down_keeps_its_earlier_file_and_a_destroyed_o
             second = await back_up(nodes)
             assert (sorted(second), second["alone"]) == (["alone", "shared"], first["alone"])
             assert second["shared"].index > first["shared"].index
-            assert "group alone: no voter answers" in caplog.text
+            assert "group alone: no voter answers" in (said[-1] if is_command else caplog.text)
             assert (tmp_path / "set" / "destroyed.backup.old").exists()
 
     run(scenario())

@@ -9,6 +9,7 @@ from host_cluster import Notebook
 from real_hosts import run
 from waiting import until
 
+from pyraft.admin import AdminClient
 from pyraft.host import NotServedError
 from pyraft.host.backup import save, save_all
 
@@ -50,20 +51,27 @@ async def flavoured(tmp_path, flavours, admins):
     ("flavours", "admins", "saved", "warns"),
     [("aab", [1, 2, 3], b"a", False), ("aab", [3], b"b", True), ("abc", [1, 2, 3], b"c", True)],
 )
-def test_a_backup_via_a_diverged_replica_takes_the_quorums_state_or_warns(
-    tmp_path, caplog, flavours, admins, saved, warns
+def test_a_backup_via_a_diverged_replica_takes_the_quorums_state_or_exits_with_3(
+    tmp_path, flavours, admins, saved, warns
 ):
     async def scenario():
         async with flavoured(tmp_path, flavours, admins) as nodes:
             for flags in ([], ["--stale"]):
-                caplog.clear()
                 done = await nodes.at(3, "backup", tmp_path / "backup", *flags)
                 if saved == b"b" and not flags:  # Only the outvoted replica can be asked.
                     assert (done.code, "--stale" in done.err) == (3, True)
                     continue
-                assert done.code == 0
                 assert b"flavour " + saved in (tmp_path / "backup").read_bytes()
-                assert ("THE BACKUP MAY BE WRONG" in caplog.text) == warns
+                assert (done.code, "THE BACKUP MAY BE WRONG" in done.err) == (3 if warns else 0, warns)
+
+    run(scenario())
+
+
+def test_admin_client_logs_its_doubt_about_a_backup(tmp_path, caplog):
+    async def scenario():
+        async with flavoured(tmp_path, "abc", [1, 2, 3]) as nodes, AdminClient(nodes.servers[1].url) as admin:
+            await admin.backup(tmp_path / "backup")
+            assert "group main: THE BACKUP MAY BE WRONG" in caplog.text
 
     run(scenario())
 
@@ -82,7 +90,8 @@ def test_state_that_no_quorum_shares_replaces_an_earlier_backup_only_on_request(
             async def from_python(**how):
                 await (save_all(nodes.hosts[2], place, **how) if flags else save(nodes.group(2), place, **how))
 
-            assert (await nodes.at(1, "backup", place, *flags)).code == 0
+            assert (await nodes.at(1, "backup", place, *flags, "--json")).json["results"][0]["code"] == "doubtful"
+            assert (tmp_path / "set" / "contents.json").exists() == bool(flags)
             done = await nodes.at(3, "backup", place, *flags)
             assert (done.code, "no quorum shares" in done.err, "--stale" in done.err) == (3, True, True)
             with pytest.raises(NotServedError, match="no quorum shares the state of node 2"):
@@ -90,7 +99,7 @@ def test_state_that_no_quorum_shares_replaces_an_earlier_backup_only_on_request(
             assert b"flavour a" in saved()
             await from_python(max_age=math.inf)
             assert b"flavour b" in saved()
-            assert (await nodes.at(3, "backup", place, *flags, "--stale")).code == 0
+            assert (await nodes.at(3, "backup", place, *flags, "--stale")).code == 3
             assert b"flavour b" not in saved()
 
     run(scenario())
