@@ -99,7 +99,7 @@ def test_no_node_starts_after_an_interrupted_restore_until_it_is_run_again(file,
     with monkeypatch.context() as patch:
         patch.setattr(command, "note_restore", interrupt)
         assert restore(file) == 130
-    with pytest.raises(DataDirectoryError):
+    with pytest.raises(DataDirectoryError, match="Run the restore again"):
         served(file.parent)
     assert restore(file) == 0
     assert served(file.parent).keys() == VALUES.keys()
