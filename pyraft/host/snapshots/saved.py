@@ -50,7 +50,7 @@ class SavedState:
 
 def encode_host(sessions_made: int, replies_crc: int, processes: Sessions, clients: Sessions) -> bytes:
     """Encode the sessions, their counter and the reply checksum. Every member produces the same bytes."""
-    return _NUMBERS.pack(sessions_made, replies_crc) + processes.encode() + clients.encode()
+    return b"".join([_NUMBERS.pack(sessions_made, replies_crc), *processes.encode(), *clients.encode()])
 
 
 def encode_saved(index: int, members: Members, host: bytes) -> bytes:

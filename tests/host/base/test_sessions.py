@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from functools import cache
 from itertools import count
 
 import pytest
@@ -14,7 +15,7 @@ from virtual_cluster import Cluster, simulate
 
 from pyraft.host.base.client_number import ClientNumber
 from pyraft.host.base.requests import Batch, Item, Kind, Registration
-from pyraft.host.base.sessions import MAX_REPLIES, Outcome, Refusal, Sessions
+from pyraft.host.base.sessions import MAX_REPLIES, MAX_REPLY_BYTES, Outcome, Refusal, Sessions
 from pyraft.host.errors import SessionExpiredError, TermChangedError
 from pyraft.host.options import GroupOptions
 from pyraft.host.replica.machine.state import Decided, Registered, ReplicaState
@@ -118,7 +119,7 @@ def test_reply_recorded_after_one_snapshot_is_in_the_next_snapshot() -> None:
     member.ask(process, Item(2, b"x", client=ClientNumber(client, 1)))
     after = member.state.clients.encode()
     assert after != before
-    again, _ = Sessions.decode(after)
+    again, _ = Sessions.decode(b"".join(after))
     known = again.find(client)
     assert known is not None
     assert known.outcomes == {1: b"1"}
@@ -303,8 +304,8 @@ def test_arbitrary_bytes_round_trip_as_sessions_or_raise_value_error(data: bytes
         sessions, _ = Sessions.decode(data)
     except ValueError:
         return
-    again, end = Sessions.decode(sessions.encode())
-    assert (again.encode(), end) == (sessions.encode(), len(sessions.encode()))
+    again, end = Sessions.decode(encoded := b"".join(sessions.encode()))
+    assert (again.encode(), end) == (sessions.encode(), len(encoded))
 
 
 # -- in a group
@@ -423,6 +424,85 @@ def test_node_whose_session_was_evicted_registers_again_and_no_request_is_applie
         await cluster.end()
 
     simulate(scenario())
+
+
+class Echo(Notebook):
+    """Answers a number with so many bytes. Equal replies share their memory."""
+
+    def apply(self, requests):
+        super().apply(requests)
+        return [zeros(int(request.data)) for request in requests]
+
+
+zeros = cache(bytes)
+
+
+@pytest.mark.slow
+def test_leader_evicts_sessions_with_large_replies_long_before_the_next_digest_and_on_all_members_alike() -> None:
+    async def scenario() -> None:
+        cluster = await Cluster.open(make_machine=lambda _: Echo())
+        follower, size = await cluster.follower(), MAX_REPLY_BYTES // 16
+        states = [node.group.driver.state for node in cluster.nodes.values()]
+        sessions = []
+        for _ in range(40):
+            sessions.append(session := await follower.group.register_client())
+            await follower.group.propose(b"%d" % size, client=ClientNumber(session, 1))
+            kept = (states[0].clients.find(one) for one in sessions)
+            assert sum(one.size() for one in kept if one is not None) < 2 * MAX_REPLY_BYTES
+        lines = await cluster.until_equal()
+        with pytest.raises(SessionExpiredError):
+            await follower.group.propose(b"%d" % size, client=ClientNumber(sessions[0], 1))
+        assert len(await follower.group.propose(b"%d" % size, client=ClientNumber(session, 1))) == size
+        await cluster.until(lambda: len({state.digest() for state in states}) == 1)
+        assert await cluster.until_equal() == lines
+        await cluster.end()
+
+    simulate(scenario())
+
+
+@pytest.mark.slow
+def test_only_session_stays_however_large_its_replies_are() -> None:
+    async def scenario() -> None:
+        cluster = await Cluster.open(1, make_machine=lambda _: Echo())
+        group = (await cluster.leader()).group
+        session = await group.register_client()
+        for number in range(8):
+            await group.propose(b"%d" % (MAX_REPLY_BYTES // 2), client=ClientNumber(session, number))
+        assert len(group.driver.state.clients) == 1
+        await cluster.end()
+
+    simulate(scenario())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("size", "kept"), [(1, 6), (MAX_REPLY_BYTES // 4, 2)])
+def test_large_replies_to_processes_that_have_ended_do_not_pile_up(size: int, kept: int) -> None:
+    async def scenario() -> None:
+        cluster = await Cluster.open(1, make_machine=lambda _: Echo())
+        for _ in range(5):
+            await (await cluster.leader()).group.propose(b"%d" % size)
+            await cluster.crash(1)
+            await cluster.start(1)
+        group = (await cluster.leader()).group
+        await group.propose(b"1")
+        assert len(group.driver.state.processes) == kept
+        await cluster.end()
+
+    simulate(scenario())
+
+
+def test_large_replies_have_the_checksum_of_small_calls_and_are_encoded_without_a_copy() -> None:
+    together, apart = Member(), Member()
+    batches = [Batch(1, 0, [Item(number, b"700000")]) for number in (1, 2)]
+    for member, calls in (together, [batches]), (apart, [[one] for one in batches]):
+        member.state = ReplicaState(Echo())
+        member.register()
+        for call in calls:
+            member.apply(*call)
+    assert together.state.replies_crc == apart.state.replies_crc
+    parts = together.state.processes.encode()
+    assert sum(part is zeros(700_000) for part in parts) == 2
+    assert Sessions.decode(b"".join(parts))[0].find(1).outcomes == dict.fromkeys((1, 2), zeros(700_000))
 
 
 def test_proposal_bound_to_an_old_term_is_refused_and_not_applied() -> None:

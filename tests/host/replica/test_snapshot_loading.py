@@ -38,7 +38,7 @@ MEMBERS = Members(ConfState((1, 2)), {1: "a:1", 2: "b:1"}, version=17)
 
 def inline(content: bytes, version: int = 2) -> bytes:
     """A snapshot as it was in the log until there were files."""
-    text, sessions = MEMBERS.encode(), 2 * Sessions().encode()
+    text, sessions = MEMBERS.encode(), b"".join(2 * Sessions().encode())
     crc = zlib.crc32(content, zlib.crc32(sessions, zlib.crc32(text)))
     return struct.pack(">4sBIIIQI", b"host", version, crc, len(text), len(sessions), 5, 6) + text + sessions + content
 
