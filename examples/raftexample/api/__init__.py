@@ -7,8 +7,10 @@ Its modules:
     pages         the keys with a prefix, in order
     conditions    If-Match and If-None-Match
     transactions  conditional reads and writes of several keys, in JSON
-    leases        granting, renewing, showing and revoking leases
+    leases        granting, renewing, showing, listing and revoking leases
     writes        from a command to its response; idempotency keys
+    throttle      limits the short commands that read or delete much
+    turns         spreads costly work over the turns of the event loop
     watches       streams of changes
     feeds         which changes go to which watch
     exports       streams of keys as of one revision

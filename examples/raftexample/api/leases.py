@@ -1,4 +1,4 @@
-"""Handlers for leases: `/-/leases` grants one, and `/-/leases/ID` renews, shows or revokes it."""
+"""Handlers for leases: `/-/leases` grants one or lists them, and `/-/leases/ID` renews, shows or revokes it."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import re
 import secrets
 from collections.abc import Mapping
 from functools import partial
+from itertools import islice
 from typing import Final
 
 from aiohttp import web
@@ -15,10 +16,13 @@ from pyraft.host import Group, NotServedError
 from ..json_bytes import from_bytes
 from ..store import Store, formats
 from ..store.commands import results_in
-from ..store.leases import MAX_ID, MAX_TTL, Action, lease_command
-from .answers import JsonAnswer, answer_json, bad_request
+from ..store.leases import MAX_ID, MAX_TTL, Action, LeaseTable, lease_command
+from .answers import JsonAnswer, bad_request, json_line
 from .asked import Asked
 from .conditions import has_conditions
+from .pages import limit_in
+from .transactions import answer_revision
+from .turns import Turns
 from .writes import Answer, Write, Writes, client_number, no_lease
 
 FAST_PATH: Final = re.compile(r"/-/leases(?:\?ttl=([0-9]{1,9})|/([0-9]{1,16}))")
@@ -32,11 +36,12 @@ class LeasesApi:
         self._group = group
         self._store = store
         self._writes = writes
+        self._turns = Turns()
 
     async def grant(self, asked: Asked) -> web.Response:
         """Begin a lease."""
-        write = _grant(asked.number("ttl"), asked.request.headers)
-        return await self._write(asked, write)
+        asked.check_parameters("ttl", "forward")
+        return await self._write(asked, _grant(asked.number("ttl"), asked.request.headers))
 
     async def renew(self, asked: Asked, id: int) -> web.Response:
         """Start the time of a lease anew."""
@@ -45,18 +50,43 @@ class LeasesApi:
     async def revoke(self, asked: Asked, id: int) -> web.Response:
         """End a lease, and delete its keys."""
         client = client_number(asked.request.headers)
-        write = Write(lease_command(Action.REVOKE, id), client, lambda revision, _: answer_json({"revision": revision}))
+        write = Write(lease_command(Action.REVOKE, id), client, answer_revision, cost=partial(self._cost_of_end, id))
         return await self._write(asked, write)
+
+    def _cost_of_end(self, id: int) -> tuple[int, int]:
+        lease = self._store.leases.by_id.get(id)
+        return 0, len(lease.keys) if lease is not None else 0
 
     async def show(self, asked: Asked, id: int) -> web.Response:
         """Return a lease's time to live, the time that it has left, and its keys."""
         await self._group.read(forward=asked.flag("forward", True))
         await self._writes.require(asked, formats.LEASES)
+        return await self._turns.run(partial(self._shown, id))
+
+    def _shown(self, id: int) -> web.Response:
         leases = self._store.leases
         if (lease := leases.by_id.get(id)) is None:
             raise no_lease()
         keys = [from_bytes(key) for key in sorted(lease.keys)]
-        return answer_json({"lease": id, "ttl": lease.ttl, "left": leases.seconds_left(id), "keys": keys})
+        return self._response(_described(leases, id) | {"keys": keys})
+
+    async def page(self, asked: Asked) -> web.Response:
+        """Return the next leases in the order of their ids, each as in `show`, but without its keys."""
+        asked.check_parameters("after", "limit", "forward")
+        after, limit = asked.number("after") or 0, limit_in(asked)
+        await self._group.read(forward=asked.flag("forward", True))
+        return await self._turns.run(partial(self._page, after, limit))
+
+    def _page(self, after: int, limit: int) -> web.Response:
+        leases = self._store.leases
+        ids = list(islice(leases.ids.irange(after + 1), limit + 1))
+        found = [_described(leases, id) for id in ids[:limit]]
+        return self._response({"leases": found, "after": ids[limit - 1] if len(ids) > limit else None})
+
+    def _response(self, document: dict[str, object]) -> web.Response:
+        body = json_line(document)
+        self._turns.spend(len(body))
+        return JsonAnswer(self._store.revision, body).response()
 
     def begin(self, target: str, headers: Mapping[str, str], answer: Answer) -> None:
         """Start a grant or a renewal without aiohttp, or raise if it must go through that."""
@@ -68,6 +98,10 @@ class LeasesApi:
     async def _write(self, asked: Asked, write: Write) -> web.Response:
         await self._writes.require(asked, formats.LEASES)
         return await self._writes.answer(asked, write)
+
+
+def _described(leases: LeaseTable, id: int) -> dict[str, object]:
+    return {"lease": id, "ttl": leases.by_id[id].ttl, "left": leases.seconds_left(id)}
 
 
 def _grant(ttl: int | None, headers: Mapping[str, str]) -> Write:

@@ -11,7 +11,7 @@ from .output import Output
 
 
 async def lease(cluster: Cluster, options: Namespace, output: Output) -> bool:
-    """Grant a lease and print its id alone, for a script; or renew, show or revoke one."""
+    """Grant a lease and print its id alone, for a script; renew, show or revoke one; or list them all."""
     number = options.number
     match options.action:
         case "grant":
@@ -23,6 +23,13 @@ async def lease(cluster: Cluster, options: Namespace, output: Output) -> bool:
         case "revoke":
             revision = await cluster.revoke(number)
             output.show({"revision": revision}, f"revision {revision}")
+        case "list":
+            after, names = 0, ("lease", "ttl", "left")
+            while after is not None:
+                page = await cluster.ask(partial(cluster.client.leases, after=after))
+                rows = [[one[name] for name in names] for one in page["leases"]]
+                output.rows([name.upper() for name in names], rows, page["leases"], is_first=not after)
+                after = page["after"]
         case _:
             found = await cluster.ask(partial(cluster.client.lease, lease=number))
             keys = [output.shortened(to_bytes(key)) for key in found["keys"]]

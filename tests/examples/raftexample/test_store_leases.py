@@ -1,6 +1,7 @@
 """The state machine's leases and the transactions of format 7."""
 
 from copy import deepcopy
+from cProfile import Profile
 from random import Random
 
 import pytest
@@ -313,3 +314,32 @@ def test_leases_that_one_step_has_no_time_for_end_with_the_next_also_after_a_sna
         store = copy_of(store)
         left.append(len(store))
     assert left == [5, 5, 5, 3, 1, 0]
+
+
+def test_expired_leases_end_in_the_order_of_their_ids_unless_they_are_renewed_or_revoked_first(monkeypatch):
+    monkeypatch.setattr("examples.raftexample.store.leases._ENDED_A_STEP", 2)
+    store = store_at()
+    for id, ttl in (9, 1), (7, 1), (8, 1), (5, 1), (6, 1), (4, 1), (1, 2):
+        apply(store, grant(id, ttl))
+        fill(store, [b"%d" % id], lease=id)
+    first = store.revision + 1
+    for data in (*[STEP] * 4, lease_command(Action.RENEW, 5), lease_command(Action.REVOKE, 7), *[STEP] * 5):
+        apply(store, data)
+    assert [int(key) for _, key, _ in store.changes(first, 99)] == [4, 7, 6, 1, 8, 5, 9]
+
+
+def test_work_of_a_step_does_not_grow_with_the_leases_that_begin_or_wait(monkeypatch):
+    monkeypatch.setattr("examples.raftexample.store.leases._ENDED_A_STEP", 10)
+
+    def most_calls(count):
+        store, most = store_at(), 0
+        for id in range(1, count + 1):
+            apply(store, grant(id, 1))
+        for _ in range(6):
+            with Profile() as profile:
+                apply(store, STEP)
+            most = max(most, sum(entry.callcount for entry in profile.getstats()))
+        assert len(store.leases.by_id) == count - 30
+        return most
+
+    assert most_calls(800) < 1.2 * most_calls(40)
