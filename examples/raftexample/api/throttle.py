@@ -113,7 +113,7 @@ class Throttle:
             one = self._waiting[0]
             size, keys = one.cost()
             weight = max(MAX_SENT_BYTES // MAX_SENT, size, MAX_SENT_BYTES * keys // MAX_DELETED_KEYS)
-            if self._sent + weight > MAX_SENT_BYTES:
+            if self._sent and self._sent + weight > MAX_SENT_BYTES:
                 return
             self._waiting.popleft().weight = weight
             self._sent += weight
