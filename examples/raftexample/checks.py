@@ -27,14 +27,28 @@ def as_key(key: bytes | str) -> bytes:
     raise InputError("the key is empty")
 
 
+def as_prefix(prefix: bytes | str | None) -> bytes:
+    """Return a prefix as bytes. None stands for all keys."""
+    return b"" if prefix is None else as_bytes("prefix", prefix)
+
+
 def as_whole(name: str, number: int, least: int = 0) -> int:
-    """Return a revision, an id or a time to live as an int."""
+    """Return a time to live, a revision or an id as an int."""
     if isinstance(number, bool):
         raise TypeError(f"{name} is {number}; expected a whole number")
     whole = number if type(number) is int else as_int(name, number)
     if not least <= whole < 2**63:
         raise InputError(f"{name} is {whole}; expected a number from {least} to 2**63 - 1")
     return whole
+
+
+def as_id(name: str, id: int | str) -> int:
+    """Return a revision or the id of a lease as an int. It may come as the digits that `ctl` has printed."""
+    if isinstance(id, str):
+        if not (id.isascii() and id.isdigit()):
+            raise InputError(f"{name} is {id!r:.60}; expected a whole number")
+        id = int(id)
+    return as_whole(name, id)
 
 
 def as_seconds(name: str, seconds: float) -> float:

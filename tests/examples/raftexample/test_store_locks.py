@@ -223,7 +223,7 @@ def test_lease_outlasts_a_store_that_needs_half_of_its_time_for_each_answer():
     in_virtual_time(scenario)
 
 
-def test_buffers_and_documents_are_sent_as_they_were_at_the_call():
+def test_text_buffers_and_documents_are_sent_as_they_were_at_the_call():
     async def scenario(store, _):
         value, document = array.array("B", b"old"), {"do": [{"put": "b", "value": "old"}]}
         writing = asyncio.gather(store.put(bytearray(b"a"), value), store.transact(document))
@@ -232,6 +232,8 @@ def test_buffers_and_documents_are_sent_as_they_were_at_the_call():
         await writing
         assert await store.items() == (3, {b"a": b"old", b"b": b"old"})
         assert (await store.get("a", max_age=1e20)).value == b"old"
+        assert await store.put("a", "Zoë", revision=str((await store.get("a")).revision), lease=None) == 4
+        assert await store.items(None) == (4, {b"a": "Zoë".encode(), b"b": b"old"})
 
     in_virtual_time(scenario)
 
@@ -242,7 +244,6 @@ WRONG = {
         "put('a', None)",
         "put('a', 5)",
         "put(5, 'b')",
-        "put('a', 'b', revision='5')",
         "put('a', 'b', revision=True)",
         "put('a', 'b', lease=object())",
         "get(None)",
@@ -251,12 +252,12 @@ WRONG = {
         "delete('a', revision=1.5)",
         "transact([])",
         "transact({'do': [{'put': b'a'}]})",
-        "items(None)",
+        "items(5)",
         "watch(5).__anext__()",
         "watch(since=1.5).__anext__()",
-        "follow(None).__anext__()",
+        "follow(5).__anext__()",
         "grant(1.5)",
-        "renew('5')",
+        "renew([5])",
         "revoke(None)",
         "lease('10').__aenter__()",
         "register('a', {}).__aenter__()",
@@ -270,6 +271,7 @@ WRONG = {
         "get('a', max_age=-1)",
         "watch(since=-1).__anext__()",
         "grant(0)",
+        "renew('5/6')",
         "revoke(2**63)",
         "register('a', '', ttl=0).__aenter__()",
         "lock('a', wait=float('nan')).__aenter__()",
