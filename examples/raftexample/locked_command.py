@@ -9,7 +9,7 @@ import asyncio
 import os
 import signal
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from subprocess import DEVNULL, PIPE, Popen
 from typing import TYPE_CHECKING, Final
@@ -18,6 +18,8 @@ if TYPE_CHECKING:
     from pyraft.blocks import Held
 
 _LOOK_SECONDS: Final = 0.05
+_GUARD: Final = ("/bin/sh", "-c", 'read group && { read end; kill -s KILL -- "-$group"; }')
+"""Reads the id of a process group, and kills that when its input ends, as it does when this process is killed."""
 
 
 async def run_while_held(lock: Held, command: Sequence[str]) -> int:
@@ -28,7 +30,7 @@ async def run_while_held(lock: Held, command: Sequence[str]) -> int:
     """
     environment = {**os.environ, "LOCK_TOKEN": str(lock.token)}
     lock.check()
-    with Popen(command, env=environment, start_new_session=True) as process, _guarded(process):
+    with _running(command, environment) as process:
         ending = asyncio.get_running_loop().run_in_executor(None, process.wait)
         while lock.is_held and not ending.done():
             await asyncio.wait([ending], timeout=min(_LOOK_SECONDS, lock.seconds_left))
@@ -36,10 +38,11 @@ async def run_while_held(lock: Held, command: Sequence[str]) -> int:
 
 
 @contextmanager
-def _guarded(process: Popen[bytes]) -> Iterator[None]:
-    """Pass signals on to the group of `process`, and kill it after this block, or when this process is killed."""
+def _running(command: Sequence[str], environment: Mapping[str, str]) -> Iterator[Popen[bytes]]:
+    """Start a command, and kill it after the block. The guard and the handlers come first, so it never runs without."""
     with ExitStack() as stack:
         if sys.platform == "win32":
+            process = stack.enter_context(Popen(command, env=environment))
             stack.callback(process.kill)
         else:
 
@@ -48,15 +51,19 @@ def _guarded(process: Popen[bytes]) -> Iterator[None]:
                     if number != signal.SIGTSTP:  # Ctrl-Z would stop the renewals, and not the command.
                         os.killpg(process.pid, number)
 
-            stack.callback(send, signal.SIGKILL)
+            def tell_guard() -> None:
+                assert guard.stdin is not None
+                os.write(guard.stdin.fileno(), b"%d\n" % os.getpid())
+
             loop = asyncio.get_running_loop()
             for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGTSTP):
                 if (before := signal.getsignal(number)) is not signal.SIG_IGN:  # as under nohup
                     loop.add_signal_handler(number, send, number)
                     stack.callback(signal.signal, number, before)
                     stack.callback(loop.remove_signal_handler, number)
-            at_end_of_input = ["/bin/sh", "-c", f"read line; kill -s KILL -- -{process.pid}"]
-            stack.enter_context(
-                Popen(at_end_of_input, stdin=PIPE, stdout=DEVNULL, stderr=DEVNULL, start_new_session=True)
-            )
-        yield
+            guard = Popen(_GUARD, stdin=PIPE, stdout=DEVNULL, stderr=DEVNULL, start_new_session=True)
+            stack.enter_context(guard)
+            process = Popen(command, env=environment, start_new_session=True, preexec_fn=tell_guard)  # noqa: PLW1509
+            stack.enter_context(process)
+            stack.callback(send, signal.SIGKILL)
+        yield process

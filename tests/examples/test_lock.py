@@ -12,11 +12,9 @@ from random import Random
 from subprocess import Popen
 from typing import cast
 
-import psutil
 import pytest
 from service_processes import Servers
 from virtual_cluster import NAME, Cluster, Node, simulate
-from waiting import blocking_until
 
 from examples.lock.client import LockClient
 from examples.lock.server import STEP, Locks, clock_of
@@ -266,13 +264,9 @@ def test_no_child_of_the_command_outlives_its_lock(tmp_path: Path) -> None:
             holder.communicate(timeout=60)
         return holder.returncode
 
-    def kill_when_guarded(holder: Popen[str]) -> None:
-        blocking_until(lambda: len(psutil.Process(holder.pid).children()) == 2)
-        holder.kill()
-
     waits = "sleep 100 & echo begun; wait"
     with Servers("examples.lock", tmp_path) as servers:
         assert code_after("sleep 100 & echo begun; exit 3", lambda _: None) == 3
         assert code_after(waits, Popen.terminate) == 128 + signal.SIGTERM
-        assert code_after(waits, kill_when_guarded) == -signal.SIGKILL
+        assert code_after(waits, Popen.kill) == -signal.SIGKILL
         assert code_after(waits, lambda _: [servers.kill(id) for id in (1, 2)]) != 0
