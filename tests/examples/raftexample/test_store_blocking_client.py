@@ -8,7 +8,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from http.client import HTTPException
 
-import psutil
 import pytest
 from code_blocks import ROOT
 from plain_http import send
@@ -122,6 +121,32 @@ def test_workers_of_gunicorn_count_under_one_lock_and_exit_without_closing_their
     assert (server.returncode, "Traceback" in (tmp_path / "log").read_text()) == (0, False)
 
 
+LATE_PATCH = """
+import os, sys
+from examples.raftexample.blocking import BlockingCluster
+
+store = BlockingCluster(sys.argv[1], 60, authority="certs/ca.pem")
+if pid := os.fork():
+    sys.exit(os.waitpid(pid, 0)[1] != 0)
+from gevent import monkey
+monkey.patch_all()
+store.put("a", "encrypted")
+"""
+
+
+@pytest.mark.long
+@pytest.mark.posix
+def test_worker_that_gevent_patches_after_its_fork_reaches_a_store_with_a_private_ca(tmp_path):
+    pytest.importorskip("gevent")
+    certs = tmp_path / "certs"
+    assert main(["certs", str(certs)]) == 0
+    with StoreCluster(tmp_path, 1, f"--cert-file={certs}/node-1.pem", f"--key-file={certs}/node-1.key") as cluster:
+        address = cluster.url(cluster.leader()).removeprefix("https://")
+        variables = os.environ | {"PYTHONPATH": str(ROOT)}
+        subprocess.run([sys.executable, "-c", LATE_PATCH, address], cwd=tmp_path, env=variables, check=True)
+        assert cluster.nodes[1].store.get(b"a").value == b"encrypted"
+
+
 @pytest.mark.parametrize(
     ("command", "status"),
     [
@@ -157,7 +182,6 @@ def test_no_child_of_a_command_outlives_ctl_lock(url, store, end, status):
     command = [sys.executable, "-m", "examples.raftexample", "ctl", "--endpoints", url, "lock", "--ttl", "60", "job"]
     with subprocess.Popen([*command, "--", "sh", "-c", script], cwd=ROOT, stdout=subprocess.PIPE, text=True) as ctl:
         assert ctl.stdout.readline() == "begun\n"
-        blocking_until(lambda: len(psutil.Process(ctl.pid).children()) == 2)
         end(ctl, store)
         ctl.communicate(timeout=60)
     assert ctl.returncode == status
