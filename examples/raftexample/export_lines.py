@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
 from .json_bytes import to_bytes
-
-if TYPE_CHECKING:
-    from .client import Export
 
 
 class _Line(msgspec.Struct, gc=False):
@@ -25,19 +22,24 @@ class _Line(msgspec.Struct, gc=False):
 _DECODER: Final = msgspec.json.Decoder(_Line)
 
 
-def add_lines(export: Export, lines: bytes) -> None:
-    """Add the keys and leases in whole `lines`. Raises ValueError."""
+def add_lines(
+    lines: bytes,
+    values: dict[bytes, bytes],
+    revisions: dict[bytes, int | None],
+    ttls: dict[int, int],
+    lease_of: dict[bytes, int],
+) -> None:
+    """Add the keys and leases in whole `lines` to the parts of an `Export`. Raises ValueError."""
     try:
         decoded = _DECODER.decode_lines(lines)
     except msgspec.DecodeError as error:
         raise ValueError(str(error)) from None
-    values, revisions = export.values, export.revisions
     for line in decoded:
         if line.ttl:
-            export.ttls[line.lease] = line.ttl
+            ttls[line.lease] = line.ttl
             continue
         key = line.key.encode() if isinstance(line.key, str) else to_bytes(line.key)
         values[key] = line.value.encode() if isinstance(line.value, str) else to_bytes(line.value)
         revisions[key] = line.revision
         if line.lease:
-            export.lease_of[key] = line.lease
+            lease_of[key] = line.lease

@@ -4,6 +4,7 @@ import asyncio
 import random
 import re
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 from store_node import run, serving
@@ -11,7 +12,7 @@ from store_node import run, serving
 from examples.raftexample.bookkeeping import Bookkeeping
 from examples.raftexample.chaos import membership, snapshots
 from examples.raftexample.chaos import run as chaos
-from examples.raftexample.client import Client, RefusedError, UnknownOutcomeError
+from examples.raftexample.client import BadRequestError, Client, RefusedError, UnknownOutcomeError
 from examples.raftexample.load import Load, Register
 
 
@@ -127,6 +128,17 @@ class TestLoad:
         self, fault: str
     ) -> None:
         assert loaded(fault).violations
+
+    def test_load_generator_does_not_take_a_bad_request_for_an_ordinary_refusal(self) -> None:
+        async def work() -> None:
+            store = AsyncMock(**{"put.side_effect": BadRequestError("malformed")})
+            async with Load(store, lambda: [1], random.Random(7)) as load:
+                load.begin(writers=1, readers=0)
+                await asyncio.sleep(0)
+                with pytest.raises(BadRequestError):
+                    load.check()
+
+        asyncio.run(work())
 
     def test_load_generator_reraises_the_exception_of_a_crashed_client(self) -> None:
         async def work() -> None:

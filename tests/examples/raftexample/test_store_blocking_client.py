@@ -57,7 +57,7 @@ def test_blocking_client_has_each_call_of_the_other():
     assert {name for name in vars(BlockingCluster) if not name.startswith("_")} == {*calls, "close"}
 
 
-def test_calls_iterators_and_blocks_work_until_the_client_is_closed(store):
+def test_calls_iterators_and_blocks_work_until_the_client_is_closed(store, caplog):
     copies = store.follow("web/")
     assert next(copies) == (1, {})
     with store.register("web/1", "here"):
@@ -72,12 +72,14 @@ def test_calls_iterators_and_blocks_work_until_the_client_is_closed(store):
     store.close()
     with pytest.raises(UnavailableError):
         store.get("a")
+    assert "asynchronous generator" not in caplog.text
 
 
 @pytest.mark.parametrize("end", [BlockingCluster.close, lambda store: store.delete("boss")], ids=["close", "delete"])
-def test_block_that_has_lost_its_lock_raises_at_its_end(store, end):
+def test_block_that_has_lost_its_lock_raises_at_its_end(store, end, caplog):
     with pytest.raises(LockLostError), store.lock("boss"):
         end(store)
+    assert "asynchronous generator" not in caplog.text
 
 
 def test_error_of_a_block_is_kept_and_frees_the_lock(store):
@@ -193,3 +195,11 @@ def test_scan_of_more_than_a_page_shows_whole_values_with_their_revisions(url, s
     assert main(["--endpoints", url, "scan", "--after", "00/00", "--limit", "1098"]) == 0
     rows = [row.split() for row in capsys.readouterr().out.splitlines()[1:]]
     assert rows == [[str(2 + at // 100), f"{at // 100:02}/{at % 100:02}", "v" * 70] for at in range(1, 1099)]
+
+
+def test_applied_transaction_exits_with_0_although_the_locale_lacks_a_letter_of_its_answer(url, store):
+    store.put("city", "東京")
+    command = [sys.executable, "-m", "examples.raftexample", "ctl", "--endpoints", url, "txn"]
+    document = '{"do": [{"get": "city"}, {"put": "seen", "value": ""}]}'
+    output = subprocess.check_output([*command, document], cwd=ROOT, env=os.environ | {"PYTHONIOENCODING": "ascii"})
+    assert output.splitlines()[1] == ("city = 東京".encode() if sys.platform == "win32" else rb"city = \u6771\u4eac")

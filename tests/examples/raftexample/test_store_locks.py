@@ -8,6 +8,7 @@ from itertools import pairwise
 from random import Random
 
 import pytest
+import trustme
 
 from examples.raftexample.client import BadRequestError, ConditionFailedError, UnavailableError
 from examples.raftexample.cluster import Cluster
@@ -300,3 +301,8 @@ def test_wrong_argument_raises_before_any_request(error, call):
 def test_token_is_one_line_of_text_and_no_error_shows_it(token, error):
     with pytest.raises(error, match=r"^(?!.*(two|secret))") if error else nullcontext():
         assert Cluster("a:1, b:2", token=token).endpoints == ["http://a:1", "http://b:2"]
+
+
+def test_endpoint_without_a_scheme_is_encrypted_if_there_is_a_ca(tmp_path):
+    trustme.CA().cert_pem.write_to_path(tmp_path / "ca.pem")
+    assert Cluster("a:1,http://b:2", authority=tmp_path / "ca.pem").endpoints == ["https://a:1", "http://b:2"]
