@@ -45,7 +45,7 @@ MISTAKES = {
     "C3": ("reset", Cluster, "revoke", revoke_silently),
     "C4": ("stall", Held, "check", lambda _: None),
     "C5": ("hide", Cluster, "ask_in_time", ask_slowly),
-    "C6": ("stall", leases.Lease, "steps", property(lambda self: 10 * self.ttl)),
+    "C6": ("stall", leases, "SPARE_STEPS", 20),
     "C8": ("burst", failover, "WINDOW", 1000),
     "C9": ("stall", Lease, "wait_until_lost", lambda _: asyncio.Future()),
 }
