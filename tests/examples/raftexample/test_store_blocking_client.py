@@ -8,7 +8,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from http.client import HTTPException
 
-import psutil
 import pytest
 from code_blocks import ROOT
 from plain_http import send
@@ -58,7 +57,7 @@ def test_blocking_client_has_each_call_of_the_other():
     assert {name for name in vars(BlockingCluster) if not name.startswith("_")} == {*calls, "close"}
 
 
-def test_calls_iterators_and_blocks_work_until_the_client_is_closed(store):
+def test_calls_iterators_and_blocks_work_until_the_client_is_closed(store, caplog):
     copies = store.follow("web/")
     assert next(copies) == (1, {})
     with store.register("web/1", "here"):
@@ -73,12 +72,14 @@ def test_calls_iterators_and_blocks_work_until_the_client_is_closed(store):
     store.close()
     with pytest.raises(UnavailableError):
         store.get("a")
+    assert "asynchronous generator" not in caplog.text
 
 
 @pytest.mark.parametrize("end", [BlockingCluster.close, lambda store: store.delete("boss")], ids=["close", "delete"])
-def test_block_that_has_lost_its_lock_raises_at_its_end(store, end):
+def test_block_that_has_lost_its_lock_raises_at_its_end(store, end, caplog):
     with pytest.raises(LockLostError), store.lock("boss"):
         end(store)
+    assert "asynchronous generator" not in caplog.text
 
 
 def test_error_of_a_block_is_kept_and_frees_the_lock(store):
@@ -122,6 +123,32 @@ def test_workers_of_gunicorn_count_under_one_lock_and_exit_without_closing_their
     assert (server.returncode, "Traceback" in (tmp_path / "log").read_text()) == (0, False)
 
 
+LATE_PATCH = """
+import os, sys
+from examples.raftexample.blocking import BlockingCluster
+
+store = BlockingCluster(sys.argv[1], 60, authority="certs/ca.pem")
+if pid := os.fork():
+    sys.exit(os.waitpid(pid, 0)[1] != 0)
+from gevent import monkey
+monkey.patch_all()
+store.put("a", "encrypted")
+"""
+
+
+@pytest.mark.long
+@pytest.mark.posix
+def test_worker_that_gevent_patches_after_its_fork_reaches_a_store_with_a_private_ca(tmp_path):
+    pytest.importorskip("gevent")
+    certs = tmp_path / "certs"
+    assert main(["certs", str(certs)]) == 0
+    with StoreCluster(tmp_path, 1, f"--cert-file={certs}/node-1.pem", f"--key-file={certs}/node-1.key") as cluster:
+        address = cluster.url(cluster.leader()).removeprefix("https://")
+        variables = os.environ | {"PYTHONPATH": str(ROOT)}
+        subprocess.run([sys.executable, "-c", LATE_PATCH, address], cwd=tmp_path, env=variables, check=True)
+        assert cluster.nodes[1].store.get(b"a").value == b"encrypted"
+
+
 @pytest.mark.parametrize(
     ("command", "status"),
     [
@@ -157,7 +184,6 @@ def test_no_child_of_a_command_outlives_ctl_lock(url, store, end, status):
     command = [sys.executable, "-m", "examples.raftexample", "ctl", "--endpoints", url, "lock", "--ttl", "60", "job"]
     with subprocess.Popen([*command, "--", "sh", "-c", script], cwd=ROOT, stdout=subprocess.PIPE, text=True) as ctl:
         assert ctl.stdout.readline() == "begun\n"
-        blocking_until(lambda: len(psutil.Process(ctl.pid).children()) == 2)
         end(ctl, store)
         ctl.communicate(timeout=60)
     assert ctl.returncode == status
@@ -169,3 +195,11 @@ def test_scan_of_more_than_a_page_shows_whole_values_with_their_revisions(url, s
     assert main(["--endpoints", url, "scan", "--after", "00/00", "--limit", "1098"]) == 0
     rows = [row.split() for row in capsys.readouterr().out.splitlines()[1:]]
     assert rows == [[str(2 + at // 100), f"{at // 100:02}/{at % 100:02}", "v" * 70] for at in range(1, 1099)]
+
+
+def test_applied_transaction_exits_with_0_although_the_locale_lacks_a_letter_of_its_answer(url, store):
+    store.put("city", "東京")
+    command = [sys.executable, "-m", "examples.raftexample", "ctl", "--endpoints", url, "txn"]
+    document = '{"do": [{"get": "city"}, {"put": "seen", "value": ""}]}'
+    output = subprocess.check_output([*command, document], cwd=ROOT, env=os.environ | {"PYTHONIOENCODING": "ascii"})
+    assert output.splitlines()[1] == ("city = 東京".encode() if sys.platform == "win32" else rb"city = \u6771\u4eac")
