@@ -130,8 +130,7 @@ class NodeLike(Protocol):
         Never reject the end of a joint configuration, which the leader would propose again without end.
 
         If a snapshot has arrived but is not on disk yet, the node keeps using the snapshot's configuration. This call
-        still returns the configuration that results from your entry. Once the snapshot is on disk, skip all entries
-        that it covers.
+        still returns the configuration that results from your entry.
 
         Args:
             change: The change, as returned by `raftpb.decode_change`.

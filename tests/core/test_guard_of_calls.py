@@ -201,6 +201,27 @@ def test_a_ready_loop_that_rejects_the_initial_members_fails_at_once(asynchronou
         loop.run()
 
 
+@MODES
+def test_a_ready_loop_states_the_rejection_of_a_later_change_itself(asynchronous):
+    class Frozen(Duties):
+        def allows_change(self, entry):
+            return entry.index == 1
+
+        def apply(self, entries):
+            pass
+
+    storage, loop = MemoryStorage(), ReadyLoop()
+    node = RawNode(config_of(1, storage, async_storage_writes=asynchronous))
+    node.bootstrap([Peer(1)])
+    loop.add(node, storage, Frozen())
+    loop.run()
+    node.campaign()
+    loop.run()
+    node.propose_conf_change(change("l2"))
+    loop.run()
+    assert node.applied_state() == (3, ConfState((1,)))
+
+
 def as_pickled_without_the_guard(state):
     values = {one.name: getattr(state, one.name) for one in fields(state)}
     for name in ("changes_out", "lost_term", "lost_index"):

@@ -386,6 +386,7 @@ async def test_writes_that_the_node_drops_during_a_failed_transfer_keep_their_or
 @in_virtual_time
 async def test_repeated_writes_keep_their_order_and_precede_later_ones(nodes):
     await nodes.found(3)
+    nodes.network.link_seconds[2] = 0.05  # So a new leader is known for a while before its first entry is applied.
     nodes.cut_off(1)
     assert await outcomes(await submit_in_turns(nodes[2], range(100), repeatable=True)) == list(range(100))
 

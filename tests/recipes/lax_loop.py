@@ -12,6 +12,7 @@ from lax_disk import Log
 
 from pyraft import Config, MisuseError, NullLogger, Peer, RawNode, Ready
 from raftpb import (
+    ConfChange,
     LOCAL_APPEND_THREAD,
     LOCAL_APPLY_THREAD,
     ConfState,
@@ -179,20 +180,21 @@ class Member:
                 self.group.send(m)
 
     def apply(self, snapshot, entries):
-        """reference/core.md, "A snapshot that arrives while you apply entries"."""
+        """ready.md, "3. Apply"."""
         if snapshot is not None:
             self.restore(snapshot)
         for entry in entries:
             applied, conf_state, digest = self.states[-1]
             if entry.index > applied:
-                if entry.type is not EntryType.EntryNormal and self.accepts(change := decode_change(entry)):
-                    conf_state = self.node.apply_conf_change(change)
+                if entry.type is not EntryType.EntryNormal:
+                    change = decode_change(entry)
+                    conf_state = self.node.apply_conf_change(change if self.accepts(change) else ConfChange(node_id=0))
                 self.enter(State(entry.index, conf_state, crc32(encode_entry(entry), digest)))
             if self.random.random() < 0.3:
                 yield
 
     def accepts(self, change):
-        """reference/core.md, "A change that you want to skip"."""
+        """reference/core.md, "A change that you want to reject"."""
         return change.context == APPROVED or not change.as_v2().changes
 
     def restore(self, snapshot):

@@ -184,7 +184,7 @@ def test_replacement_gets_the_data_only_without_bootstrap(peers, state):
 
 @pytest.mark.parametrize("applies_all", [True, False])
 def test_rebuilt_cluster_has_the_last_write_only_if_the_survivor_applies_its_whole_log(applies_all):
-    """ready.md, "Recover from a lost disk". Nodes 1 and 3 are lost just after the leader's answer."""
+    """own-loop.md, "Back up, restore and recover". Nodes 1 and 3 are lost just after the leader's answer."""
     group = Group()
     group[1].node.propose(b"acknowledged")
     while not group[1].state:

@@ -84,6 +84,7 @@ class PythonNode:
             async_storage_writes=s.is_asynchronous,
             step_down_on_removal=s.step_down_on_removal,
             batch_append=s.batch_append,
+            lazy_appends=not s.batch_append,
             read_only_option=ReadOnlyOption.ReadOnlyLeaseBased if s.reads_by_lease else ReadOnlyOption.ReadOnlySafe,
             random=self._random,
             logger=NullLogger(),
