@@ -16,12 +16,14 @@ KINDS_OF_CHANGE = [ConfChangeType[f"ConfChange{name}Node"] for name in ("Add", "
 
 
 class Group:
-    def __init__(self, seed, member_class=Member):
+    def __init__(self, seed, member_class=Member, *, like_etcd=False):
         self.random, self.member_class = Random(seed), member_class
         self.is_async, self.has_databases, self.snapshot_every = seed % 2 == 1, seed % 4 > 1, 5 if seed % 3 else 50
         self.supplies_snapshot, self.has_slow_disks = seed % 5 == 0, seed % 7 == 4
         batch_size = self.random.choice((1, 1000))
         self.options = {"async_storage_writes": self.is_async, "max_committed_size_per_ready": batch_size}
+        if like_etcd:  # A snapshot can then overtake the entries that are being applied.
+            self.options |= {"guard_ready": False, "lazy_appends": False}
         self.is_calm, self.cut_off, self.in_flight = False, None, []
         self.states = {}  # by applied index
         self.acknowledged = defaultdict(tuple)  # by id: the highest term and index

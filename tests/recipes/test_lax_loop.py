@@ -9,7 +9,7 @@ from lax_disk import Log
 from lax_group import Group
 from lax_loop import APPROVED, FOUNDERS, Member
 
-from pyraft import StorageError
+from pyraft import ConfChangeError, StorageError
 from raftpb import HardState
 
 SEEDS = range(int(os.environ.get("LAX_SEEDS", "75")))
@@ -18,7 +18,7 @@ SEEDS = range(int(os.environ.get("LAX_SEEDS", "75")))
 @pytest.mark.histories
 @pytest.mark.parametrize("seed", SEEDS)
 def test_replicas_agree_keep_what_they_acknowledged_and_come_to_rest(seed):
-    Group(seed).run()
+    Group(seed, like_etcd=seed % 11 < 3).run()
 
 
 class LogWithSeparateHardState(Log):
@@ -103,17 +103,17 @@ HARMS = {
     SyncsOnlyAfterItsSnapshot: "commit index outside",
     WaitsOnlyForEarlierWrites: "commit index outside",
     OverwritesNewerSnapshots: "would leave a gap|entries are lost|commit index outside",
-    SkipsTheEndOfJointChanges: "does not come to rest",
+    SkipsTheEndOfJointChanges: "in joint config",
 }
 
 
 def run_seeds(member_class):
     for seed in SEEDS:
-        Group(seed, member_class).run()
+        Group(seed, member_class, like_etcd=True).run()
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("mistake", HARMS)
 def test_loop_that_uses_a_withdrawn_permission_does_harm(mistake):
-    with pytest.raises((AssertionError, StorageError), match=HARMS[mistake]):
+    with pytest.raises((AssertionError, ConfChangeError, StorageError), match=HARMS[mistake]):
         run_seeds(mistake)

@@ -277,22 +277,15 @@ def test_later_member_waits_for_a_snapshot_even_if_the_first_one_has_index_0(ind
     assert group[4].state == [b"1"]
 
 
-def test_membership_changes_that_are_applied_after_advance_are_refused_and_the_group_stays_whole():
-    """differences.md, "Port calls of RawNode". Only the leader gets to its queue of changes."""
-    group = Group()
-    queues = {id: [] for id in group}
-    for id, queue in queues.items():
-        group[id].apply_change = queue.append
-    for id in (4, 5, 6, 7):
-        group.change(ADD, id)
-    assert len(queues[1]) == 4
-    for change in queues[1]:
-        with pytest.raises(MisuseError):
-            group[1].node.apply_conf_change(change)
-    group.apart = {2, 3}
-    group.elect_and_write()
-    assert group[1].node.status().config.conf_state().voters == (1, 2, 3)
-    assert (group[1].state, len(group[2].state)) == ([], 1)
+def test_loop_that_queues_its_membership_changes_for_later_is_refused_at_the_first():
+    """As a program that is ported from etcd may do."""
+    group, queue = Group(), []
+    group[1].apply_change = queue.append
+    with pytest.raises(MisuseError, match="apply_conf_change"):
+        group.change(ADD, 4)
+    group[1].node.apply_conf_change(*queue)
+    group[1].node.advance()
+    assert group[1].node.applied_state()[1].voters == (1, 2, 3, 4)
 
 
 def test_conf_state_is_demanded_while_the_snapshot_has_no_members_and_refused_once_it_has_others():
