@@ -209,7 +209,9 @@ def test_exactly_the_entries_still_being_applied_count_against_max_committed_siz
         cluster.play(moves)
         seen.append((cluster.most > 1, cluster.overtaken > 0))
     if setting != "tight":  # there, nothing waits
-        assert [any(case) for case in zip(*seen, strict=True)] == [True, True], "two at a time, and some overtaken"
+        is_guarded = cluster.members[0].config.guard_ready
+        expected = [True, not is_guarded]  # two at a time, and some overtaken unless a snapshot waits for them
+        assert [any(case) for case in zip(*seen, strict=True)] == expected
 
 
 def test_msg_storage_apply_carries_a_response_without_a_term() -> None:

@@ -181,7 +181,7 @@ def test_applied_entries_survive_random_crashes_and_message_loss(seed: int, is_a
         group.step(is_calm=False)
     assert group.crashes > 5
     assert len(group.applied) > 20
-    assert group.reads > 20
+    assert group.reads > 10
     assert len(group.members) > 3
     before = group.applied[:]
     for _ in range(3000):

@@ -218,7 +218,8 @@ def test_simulator_detects_a_network_that_sends_each_append_twice(monkeypatch):
             send(network, m)
 
     monkeypatch.setattr(Network, "send", send_twice)
-    assert "bytes were on the wire" in run(trial("writes at the leader")).violation.detail
+    # The burst is small, because a send queue drops the copy of a long append.
+    assert "bytes were on the wire" in run(trial("writes at the leader", burst=10, burst_bytes=4000)).violation.detail
 
 
 def test_simulator_detects_excess_disk_use_by_a_storage_that_duplicates_entries(monkeypatch):

@@ -12,9 +12,9 @@ from lax_disk import Log
 
 from pyraft import Config, MisuseError, NullLogger, Peer, RawNode, Ready
 from raftpb import (
-    ConfChange,
     LOCAL_APPEND_THREAD,
     LOCAL_APPLY_THREAD,
+    ConfChange,
     ConfState,
     EntryType,
     HardState,

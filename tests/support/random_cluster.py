@@ -78,7 +78,7 @@ SETTINGS: Final[dict[str, Callable[[Config], Config]]] = {
     "leases": lambda config: replace(config, read_only_option=ReadOnlyOption.ReadOnlyLeaseBased),
     "batching": lambda config: replace(config, batch_append=True, lazy_appends=False, max_size_per_msg=200),
     "batching and asynchronous": lambda config: replace(
-        config, batch_append=True, lazy_appends=False, async_storage_writes=True, max_inflight_msgs=3
+        config, batch_append=True, lazy_appends=False, guard_ready=False, async_storage_writes=True, max_inflight_msgs=3
     ),
     "tight": lambda config: replace(
         config,
@@ -92,6 +92,7 @@ SETTINGS: Final[dict[str, Callable[[Config], Config]]] = {
     "tight and asynchronous": lambda config: replace(
         config,
         async_storage_writes=True,
+        guard_ready=False,
         max_size_per_msg=20,
         max_committed_size_per_ready=12,
         max_inflight_msgs=2,
