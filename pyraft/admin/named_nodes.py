@@ -14,6 +14,7 @@ def resolve_addresses(options: Namespace, status: ClusterStatus) -> None:
     if options.command == "remove":
         options.ids = [[_leaving(status, one) for one in ids] for ids in options.ids]
     elif options.command == "add":
+        options.new_ids = {id for nodes in options.nodes for id, address in nodes if address}
         options.nodes = [[(_id(status, id), address or _at(id)) for id, address in nodes] for nodes in options.nodes]
         coming = {id for nodes in options.nodes for id, _ in nodes}
         options.replace = [_leaving(status, one, but=coming) for one in options.replace]

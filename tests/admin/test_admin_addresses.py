@@ -49,6 +49,8 @@ def test_commands_accept_a_members_address_in_place_of_its_id(tmp_path, monkeypa
             assert "node 3 has a snapshot" in (await nodes.at(1, "snapshot", "--node", at[3])).out
             assert "node 3 leads nothing" in (await nodes.at(1, "drain", at[3])).out
             assert (await nodes.at(1, "drain", "--end", at[3].replace("127.0.0.1", "localhost"))).code == 0
+            done = await nodes.at(1, "add", f"3={at[3]}", "--learner")
+            assert (done.code, "`pyraft add 3 --learner`" in done.err) == (1, True), done
             assert "voters 1, 2, learners 3" in (await nodes.at(1, "add", at[3], "--learner")).out
             assert "voters 1, 2, 3" in (await nodes.at(1, "add", at[3])).out
             for command in ("transfer", "drain", "snapshot --node", "add", "add 9=a:1 --replace", "remove", "remove 2"):
