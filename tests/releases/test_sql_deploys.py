@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from mixed_cluster import SECONDS, Nodes
-from released_code import NEWEST, TODAY, run
+from released_code import NEWEST, TODAY, V0_19, run
 from sql_orders import variant
 
 from pyraft.admin import AdminClient, UnavailableError
@@ -17,7 +17,6 @@ from pyraft.host import Client
 
 pytestmark = [pytest.mark.long, pytest.mark.posix]
 
-V0_19 = "986f724d"
 """The only release that has a history of seeds alone, and the last in which a rebuild deletes rows."""
 REBUILD = """
     CREATE TABLE new_users (id PRIMARY KEY, name NOT NULL); INSERT INTO new_users SELECT id, name FROM users;
