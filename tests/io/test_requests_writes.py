@@ -422,3 +422,14 @@ async def test_burst_beyond_what_the_leader_admits_is_applied_in_order_without_a
 async def test_burst_at_a_follower_does_not_overflow_its_own_send_queue(nodes, case):
     await nodes.found(3, config={"max_entry_size": 1000}, limits=case)
     assert await outcomes([nodes[2].requests.submit("x" * 900) for _ in range(30)]) == list(range(30))
+
+
+@in_virtual_time
+async def test_entry_that_the_old_leader_has_committed_is_not_proposed_to_the_new_one(nodes):
+    await nodes.found(3)
+    nodes.network.cut |= {(1, 2)}
+    calls = begin(nodes[2], "again", repeatable=True) + begin(nodes[2], "once")
+    await until(lambda: nodes[1].commands)
+    nodes.cut_off(1)
+    assert await outcomes(calls) == [0, 1]
+    assert await nodes[2].requests.write("later") == 2
