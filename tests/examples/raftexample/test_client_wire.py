@@ -60,3 +60,26 @@ def test_second_answer_to_one_request_is_not_taken_for_the_next():
 
 def test_host_with_a_name_is_reached():
     assert asyncio.run(bodies(FRAMED[0], host="localhost")) == [b"hello"]
+
+
+def test_stream_takes_in_a_burst_while_its_reader_is_busy():
+    async def run():
+        is_sent = asyncio.Event()
+
+        async def serve(reader, writer):
+            await reader.readuntil(b"\r\n\r\n")
+            writer.write(OK + b"\r\n")
+            for _ in range(24):  # more than the buffers of two sockets hold
+                writer.write(bytes(1 << 20))
+                await writer.drain()
+            is_sent.set()
+            writer.close()
+
+        async with await asyncio.start_server(serve, "127.0.0.1", 0) as server, asyncio.timeout(30):
+            wire = Wire(30, {}, None)
+            stream = wire.stream(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/a", {})
+            _, first = await anext(stream)
+            await is_sent.wait()
+            return len(first) + sum([len(piece) async for _, piece in stream])
+
+    assert asyncio.run(run()) == 24 << 20
