@@ -15,7 +15,7 @@ from store_cluster import StoreCluster
 from waiting import blocking_until
 
 from examples.raftexample.blocking import BlockingCluster
-from examples.raftexample.client import ConditionFailedError, UnavailableError
+from examples.raftexample.client import Client, ConditionFailedError, UnavailableError
 from examples.raftexample.cluster import Cluster
 from examples.raftexample.ctl import main
 from pyraft.blocks import LockLostError
@@ -189,12 +189,25 @@ def test_no_child_of_a_command_outlives_ctl_lock(url, store, end, status):
     assert ctl.returncode == status
 
 
-def test_scan_of_more_than_a_page_shows_whole_values_with_their_revisions(url, store, capsys):
+@pytest.mark.parametrize("is_busy", [False, True])
+def test_scan_of_more_than_a_page_shows_one_revision_and_exports_only_a_busy_store(
+    url, store, capsys, monkeypatch, is_busy
+):
+    async def page(*given, read=Client.page, **named):
+        found = await read(*given, **named)
+        store.delete("01/50")
+        return found
+
+    if is_busy:
+        monkeypatch.setattr(Client, "page", page)
+    else:
+        monkeypatch.delattr(Client, "export_all")
     for part in range(11):
         store.transact({"do": [{"put": f"{part:02}/{number:02}", "value": "v" * 70} for number in range(100)]})
-    assert main(["--endpoints", url, "scan", "--after", "00/00", "--limit", "1098"]) == 0
+    assert main(["--endpoints", url, "scan", "--after", "00/00", "--limit", "1097"]) == 0
     rows = [row.split() for row in capsys.readouterr().out.splitlines()[1:]]
-    assert rows == [[str(2 + at // 100), f"{at // 100:02}/{at % 100:02}", "v" * 70] for at in range(1, 1099)]
+    places = [at for at in range(1, 1100) if not (is_busy and at == 150)][:1097]
+    assert rows == [[str(2 + at // 100), f"{at // 100:02}/{at % 100:02}", "v" * 70] for at in places]
 
 
 def test_applied_transaction_exits_with_0_although_the_locale_lacks_a_letter_of_its_answer(url, store):
