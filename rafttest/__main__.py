@@ -12,8 +12,8 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from pyraft.command import run_command, what_is_missing
 from pyraft.user_input import InputError
+from pyraft.util.command import run_command, what_is_missing
 
 _COMMANDS: Final = ("replay", "compare", "sim", "sim-host", "sim-loop", "storage", "view")
 

@@ -17,7 +17,7 @@ from __future__ import annotations
 import importlib
 import sys
 
-from pyraft.command import run_command
+from pyraft.util.command import run_command
 
 
 def main(arguments: list[str]) -> int:

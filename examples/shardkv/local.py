@@ -11,10 +11,10 @@ from importlib import import_module
 from pathlib import Path
 from typing import Final
 
-from pyraft.command import command_line, shell_lines, what_is_missing
 from pyraft.host import new_event_loop
 from pyraft.processes import check_one_cluster, exiting_by_exception, is_port_free
 from pyraft.user_input import argument, printable, typed_path
+from pyraft.util.command import command_line, shell_lines, what_is_missing
 
 from . import settings
 from .processes import Processes, found_groups

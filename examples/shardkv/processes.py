@@ -9,9 +9,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from pyraft.command import import_root
 from pyraft.host import NotServedError
 from pyraft.processes import Child, Supervisor
+from pyraft.util.command import import_root
 from pyraft.util.native import remove_tree
 
 from .meta.changes import RefusedError

@@ -10,7 +10,7 @@ import aiohttp
 
 from pyraft.admin.errors import RefusedError
 from pyraft.host import TlsFiles
-from pyraft.pem_files import client_context, load_certificate, renewing_context, why_not_trusted
+from pyraft.net.pem_files import client_context, load_certificate, renewing_context, why_not_trusted
 from pyraft.user_input import StrPath
 from pyraft.util.paths import KeptPath
 

@@ -16,7 +16,7 @@ from aiohttp import web
 from pyraft.admin.access import Access, AccessRefusedError, check_origin
 from pyraft.admin.tokens import Caller, Role, TokenFile, Tokens
 from pyraft.host import TlsFiles
-from pyraft.pem_files import certificate_names, names_a_node
+from pyraft.net.pem_files import certificate_names, names_a_node
 from pyraft.user_input import StrPath, as_path
 
 

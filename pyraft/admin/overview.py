@@ -26,7 +26,7 @@ from pyraft.admin.directory import admin_urls
 from pyraft.admin.members import describe_members, lags_of, role_of
 from pyraft.admin.problems import Problem, drift_problems, group_problems, node_problems
 from pyraft.host import Group, Host, NotServedError, TlsFiles
-from pyraft.pem_files import client_context
+from pyraft.net.pem_files import client_context
 from pyraft.util.workers import outlive
 
 _ANSWER_SECONDS: Final = 0.8

@@ -18,12 +18,12 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any, ClassVar, Final, Self
 
-from pyraft.command import what_is_missing
 from pyraft.disk.identity import MAX_ID
+from pyraft.net.pem_files import load_pem, split_pem
 from pyraft.net.tls import TlsFiles
-from pyraft.pem_files import load_pem, split_pem
 from pyraft.user_input import StrPath, as_path, escaped_logger, printable, typed_list, typed_path, typed_text
 from pyraft.util.arguments import check_id
+from pyraft.util.command import what_is_missing
 from pyraft.util.secret_files import read_secret
 
 logger = escaped_logger("pyraft.host.net.secret")

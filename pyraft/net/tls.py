@@ -12,8 +12,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from pyraft.net.pem_files import load_authority, load_certificate, read_pem, renewing_context
 from pyraft.net.refusal import PeerRefusedError, Refusal
-from pyraft.pem_files import load_authority, load_certificate, read_pem, renewing_context
 from pyraft.user_input import StrPath, as_path
 from pyraft.util.certificate_dates import explain_dates
 from pyraft.util.paths import KeptPath

@@ -19,9 +19,9 @@ import sys
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from pyraft.command import shell_word_or
 from pyraft.user_input import InputError, StrPath, decode_text, printable, read_at_most
 from pyraft.util import native
+from pyraft.util.command import shell_word_or
 
 __all__ = ["check_secret", "read_secret", "write_secret"]
 

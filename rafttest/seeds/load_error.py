@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from pyraft.command import EXTRAS, what_is_missing
 from pyraft.user_input import printable
+from pyraft.util.command import EXTRAS, what_is_missing
 
 
 class LoadError(ValueError):

@@ -12,7 +12,7 @@ import pytest
 
 from examples.raftexample.ctl.local_commands import certs
 from examples.raftexample.security import authority
-from pyraft.command import command_line, run_command, shell_lines, shell_word
+from pyraft.util.command import command_line, run_command, shell_lines, shell_word
 
 
 @pytest.fixture

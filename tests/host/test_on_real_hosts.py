@@ -1,4 +1,4 @@
-"""A short run of random API calls on real hosts. `python -m tests.on_real_hosts` continues with new seeds."""
+"""A short run of random API calls on real hosts. `python -m tests.simulators.real_hosts` continues with new seeds."""
 
 import asyncio
 import re
@@ -13,9 +13,9 @@ from hypothesis.stateful import run_state_machine_as_test
 
 pytest.importorskip("rocksdict")
 
-from on_real_hosts import cluster, offline
-from on_real_hosts.cluster import GROUP
-from on_real_hosts.steps import LOOPS, SETTINGS, Steps
+from simulators.real_hosts import cluster, offline
+from simulators.real_hosts.cluster import GROUP
+from simulators.real_hosts.steps import LOOPS, SETTINGS, Steps
 from waiting import until
 
 from rafttest.host_sim.calls import ROWS, Choices, play

@@ -14,11 +14,11 @@ from real_hosts import QUICK, cluster, free_addresses, run
 from thread_limit import NAMES_THE_LIMIT, no_new_threads
 from waiting import until
 
-from pyraft.command import run_main
 from pyraft.host import Client, Host, HostOptions, LogError, NotServedError, backup
 from pyraft.host.log.memory import MemoryLog
 from pyraft.host.log.thread import LogThread
 from pyraft.host.log.writer import LogWriter
+from pyraft.util.command import run_main
 from pyraft.util.workers import Workers, to_thread
 
 

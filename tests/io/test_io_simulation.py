@@ -5,12 +5,12 @@ from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
-from simulation import programs
-from simulation.__main__ import search
-from simulation.checker import Checker
-from simulation.options import LARGE_BURST, PROGRAMS, TRIALS, draw
-from simulation.run import missing_points, run
-from simulation.state import State
+from simulators.io import programs
+from simulators.io.__main__ import search
+from simulators.io.checker import Checker
+from simulators.io.options import LARGE_BURST, PROGRAMS, TRIALS, draw
+from simulators.io.run import missing_points, run
+from simulators.io.state import State
 
 from pyraft.io import SqliteStorage, Transport
 from pyraft.io.network import Network
@@ -59,7 +59,7 @@ def test_simulation_of_120_seeds_violates_no_invariant_and_produces_every_event_
     counts = Counter()
     for seed in range(1, 121):
         result = run(draw(seed))
-        assert result.violation is None, f"python -m tests.io.simulation --seed {seed}"
+        assert result.violation is None, f"python -m tests.simulators.io --seed {seed}"
         counts += result.counts
     assert missing_points(counts) == []
 

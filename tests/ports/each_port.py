@@ -16,7 +16,7 @@ from certificates import files
 from real_hosts import Cluster, free_addresses
 from waiting import until
 
-from examples.raftexample.node import Node as StoreNode
+from examples.raftexample.server.node import Node as StoreNode
 from examples.raftexample.settings import parse
 from examples.shardkv import page
 from examples.shardkv.node import Node as ShardNode

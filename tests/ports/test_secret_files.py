@@ -11,7 +11,7 @@ import pytest
 from real_hosts import cluster, run
 
 from pyraft.admin import AdminClient, RefusedError, TokenFile, serve_admin
-from pyraft.pem_files import read_pem
+from pyraft.net.pem_files import read_pem
 from pyraft.util.secret_files import check_secret, read_secret, write_secret
 
 OLD, NEW = "old-0123456789abcdef", "new-0123456789abcdef"

@@ -13,7 +13,7 @@ from recordings import Alone, play_all
 from sample_traces import BAD, GOOD
 
 from examples.own_loop.test_simulation import Simulated
-from pyraft.command import shell_word
+from pyraft.util.command import shell_word
 from rafttest import loop_sim
 from rafttest.__main__ import main
 from rafttest.seeds import shell

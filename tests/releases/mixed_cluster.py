@@ -7,8 +7,8 @@ import re
 from released_code import TODAY, start
 from waiting import until
 
+from examples.raftexample.chaos.cluster_processes import ClusterProcesses
 from examples.raftexample.client import RefusedError, UnknownOutcomeError
-from examples.raftexample.cluster_processes import ClusterProcesses
 
 SECONDS = 60
 """The limit for anything that is waited for."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 
-from pyraft.command import run_command
+from pyraft.util.command import run_command
 
 from ..__main__ import main
 

@@ -15,7 +15,6 @@ from contextlib import aclosing, suppress
 from itertools import cycle
 from typing import Final
 
-from ..background import Background
 from ..client import (
     BadRequestError,
     Client,
@@ -26,6 +25,7 @@ from ..client import (
     UnknownOutcomeError,
 )
 from ..cluster import Cluster
+from .background import Background
 from .tenancy import Tenancy
 
 ENDS_SECONDS: Final = 30.0

@@ -10,7 +10,7 @@ import asyncio
 import time
 from typing import Any, Final
 
-from ..load import Counts
+from .load import Counts
 from .scene import FailedError, Scene
 from .timeline import Timeline
 

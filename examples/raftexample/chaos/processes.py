@@ -8,7 +8,7 @@ import sys
 import time
 from typing import Final
 
-from ..node import EXIT_DISK
+from ..server.node import EXIT_DISK
 from .scene import FailedError, Scene
 
 WEIGHTS: Final = {"kill": 78, "pause": 9, "move": 6, "full-disk": 3, "slow-disk": 4}

@@ -18,9 +18,9 @@ from typing import Final
 
 from rafttest.linearizability import Operation, Verdict, check
 
-from ..background import Background
 from ..client import BadRequestError, Client, ConditionFailedError, Found, RefusedError, UnknownOutcomeError
 from ..cluster import Cluster
+from .background import Background
 from .calls import Call, Outcome, Read, Result, Revisions, State, Step, Transaction, Write
 
 OPERATIONS_A_KEY: Final = 120

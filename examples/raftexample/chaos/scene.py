@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from ..client import Client
-from ..cluster_processes import ClusterProcesses
+from .cluster_processes import ClusterProcesses
 from .disks import Disks
 from .links import Links, Way
 

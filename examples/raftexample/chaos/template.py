@@ -23,7 +23,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Final
 
-from ..cluster_processes import SOURCE
+from .cluster_processes import SOURCE
 
 _STARTED: Final = "started"
 _LOOK_AGAIN_SECONDS: Final = 0.005
@@ -129,7 +129,7 @@ class Template:
 
 def main() -> None:
     """Run the fork server until the parent closes stdin or dies, then kill the remaining nodes."""
-    from .. import node
+    from ..server import node
 
     running: set[int] = set()
     gc.freeze()

@@ -11,7 +11,7 @@ from pyraft.admin import join_address
 from pyraft.host import Request, normalize_address
 from pyraft.host.conversion import first_members, write_directory
 
-from ..node import GROUP
+from ..server.node import GROUP
 from ..settings import Settings
 from ..store import Store, raise_format
 from .old_directory import OldDirectory

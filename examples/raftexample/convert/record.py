@@ -6,10 +6,10 @@ import json
 from pathlib import Path
 from typing import NamedTuple
 
-from pyraft.command import shell_word
 from pyraft.disk.format_1 import CONVERSION_FILE, CONVERTED, is_converted
 from pyraft.host import DataDirectoryError
 from pyraft.host.support import sync_directory
+from pyraft.util.command import shell_word
 
 
 class Record(NamedTuple):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 
 from pyraft.host import Group, Host
-from pyraft.pem_files import Reloading
+from pyraft.net.pem_files import Reloading
 
 from ..store import Store
 from .traffic import Traffic

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from pyraft.user_input import typed_path, typed_text
 
-from ..clients import affordable_clients
+from ..server.listener import affordable_clients
 from .values import (
     address,
     addresses,

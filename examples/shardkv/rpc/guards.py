@@ -10,7 +10,7 @@ from typing import Any, Final
 import grpc
 
 from pyraft.host import Limits, TlsFiles
-from pyraft.pem_files import Reloading
+from pyraft.net.pem_files import Reloading
 
 Pem = tuple[bytes, bytes, bytes]
 """PEM data as (certificate, key, CA), as returned by `TlsFiles.pem`."""

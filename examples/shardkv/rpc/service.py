@@ -17,7 +17,7 @@ from typing import Any, Final
 import grpc
 
 from pyraft.host import ClientLimits, NotServedError
-from pyraft.pem_files import Reloading, load_authority, load_certificate, read_pem
+from pyraft.net.pem_files import Reloading, load_authority, load_certificate, read_pem
 
 from .. import guards
 from ..client import KeyValueError, ShardClient

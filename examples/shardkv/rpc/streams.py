@@ -17,7 +17,7 @@ from typing import Any, Final
 import grpc
 
 from pyraft.host import Limits, StreamServer, TlsFiles, run_stream
-from pyraft.pem_files import Reloading
+from pyraft.net.pem_files import Reloading
 
 from .forks import keep_from_children
 from .guards import node_credentials, server_options, usable_pem

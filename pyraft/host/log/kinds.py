@@ -8,11 +8,11 @@ from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import NamedTuple
 
-from pyraft.command import what_is_missing
 from pyraft.disk.directory import DATA, DataDirectory, kind_of
 from pyraft.disk.transaction import CheckedStore, View
 from pyraft.host.log.segments import store as segments
 from pyraft.util import native
+from pyraft.util.command import what_is_missing
 
 
 class Kind(NamedTuple):

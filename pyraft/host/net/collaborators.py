@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 from random import Random
 from typing import NamedTuple, Protocol
 
-from pyraft.host.base.figures import Figures
+from pyraft.host.base.metrics import HostMetrics
 from pyraft.host.net.handshake import Dialer
 from pyraft.host.net.nodes import NodeTable
 from pyraft.host.net.transfer import Transfers
@@ -48,7 +48,7 @@ class Collaborators(NamedTuple):
     reports: Reporter
     log: QuietLog
     random: Random
-    figures: Figures
+    figures: HostMetrics
     transfers: Transfers
     verdict: Callable[[int, Refusal | None], None]
     first_notes: Callable[[], Iterable[tuple[int, bytes]]]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 
-from pyraft.host.base.figures import Figures
+from pyraft.host.base.metrics import HostMetrics
 from pyraft.host.net.collaborators import Reporter
 from pyraft.host.net.frames import BATCH_BYTES, BATCH_MESSAGES, encode_messages
 from pyraft.net.connection import Connection
@@ -24,7 +24,7 @@ class MessageLane:
     congestion.
     """
 
-    def __init__(self, peer: int, limits: Limits, reports: Reporter, figures: Figures) -> None:
+    def __init__(self, peer: int, limits: Limits, reports: Reporter, figures: HostMetrics) -> None:
         self.is_open = True
         """True while messages may be queued: when connected, and during the first attempt. Otherwise they would go
         stale.

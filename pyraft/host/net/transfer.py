@@ -25,7 +25,7 @@ from collections.abc import Awaitable, Callable
 from itertools import chain, zip_longest
 from typing import Final, TypeVar
 
-from pyraft.host.base.figures import Figures
+from pyraft.host.base.metrics import HostMetrics
 from pyraft.host.net.rate import Rate
 from pyraft.host.net.snapshot_frames import (
     PIECE_BYTES,
@@ -111,7 +111,7 @@ class SnapshotProgress:
 class Transfers:
     """All snapshot transfers to or from this node, and their shared limits."""
 
-    def __init__(self, store: SnapshotStore, workers: Workers, limits: Limits, figures: Figures) -> None:
+    def __init__(self, store: SnapshotStore, workers: Workers, limits: Limits, figures: HostMetrics) -> None:
         self.store = store
         self.workers = workers
         self.limits = limits

@@ -20,7 +20,7 @@ from pyraft.host.membership import list_ids
 from pyraft.host.net.nodes import NodeTable
 from pyraft.host.net.transport import Transport
 from pyraft.host.replica.driver import Driver
-from pyraft.host.runtime.rivals import Rivals
+from pyraft.host.runtime.cluster_conflicts import ClusterConflicts
 from pyraft.net.refusal import PeerRefusedError
 
 
@@ -33,7 +33,7 @@ class NewGroups:
         groups: Mapping[int, Driver],
         announcements: Announcements,
         transport: Transport,
-        rivals: Rivals,
+        rivals: ClusterConflicts,
         spawn: Callable[[Coroutine[None, None, None]], object],
         retry_seconds: float,
     ) -> None:

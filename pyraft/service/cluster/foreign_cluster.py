@@ -11,8 +11,8 @@ from collections.abc import Sequence
 from hashlib import blake2b
 from typing import Final
 
-from pyraft.command import shell_word_or
 from pyraft.host import Group, Host
+from pyraft.util.command import shell_word_or
 
 _LIST: Final = "service.founders"
 

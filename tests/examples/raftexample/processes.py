@@ -12,8 +12,8 @@ from typing import Any
 import aiohttp
 from waiting import until
 
+from examples.raftexample.chaos.cluster_processes import ClusterProcesses
 from examples.raftexample.client import Client, UnavailableError, UnknownOutcomeError
-from examples.raftexample.cluster_processes import ClusterProcesses
 
 QUICK = ("--tick-ms", "50")
 

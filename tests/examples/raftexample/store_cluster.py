@@ -10,7 +10,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, TypeVar
 
-from examples.raftexample.node import Node
+from examples.raftexample.server.node import Node
 from examples.raftexample.settings import parse
 from pyraft.host import ChangeRefusedError, NotServedError
 from pyraft.processes import free_ports

@@ -13,7 +13,7 @@ import aiohttp
 from waiting import until
 from yarl import URL
 
-from examples.raftexample.node import Node
+from examples.raftexample.server.node import Node
 from examples.raftexample.settings import parse
 from examples.raftexample.store import Store, formats
 from pyraft.processes import free_ports

@@ -9,11 +9,11 @@ from unittest.mock import AsyncMock
 import pytest
 from store_node import run, serving
 
-from examples.raftexample.bookkeeping import Bookkeeping
 from examples.raftexample.chaos import membership, snapshots
 from examples.raftexample.chaos import run as chaos
+from examples.raftexample.chaos.bookkeeping import Bookkeeping
+from examples.raftexample.chaos.load import Load, Register
 from examples.raftexample.client import BadRequestError, Client, RefusedError, UnknownOutcomeError
-from examples.raftexample.load import Load, Register
 
 
 def register(**changes: int) -> Register:

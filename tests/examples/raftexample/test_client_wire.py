@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from examples.raftexample.wire import Wire, WireError
+from examples.raftexample.client.wire import Wire, WireError
 
 OK = b"HTTP/1.1 200 OK\r\n"
 FRAMED = [

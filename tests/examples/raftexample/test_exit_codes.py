@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from examples.raftexample import node
 from examples.raftexample.chaos import disks
+from examples.raftexample.server import node
 from examples.raftexample.settings import parse
 from pyraft.host import GroupError, Host, LogError, NewerVersionError
 

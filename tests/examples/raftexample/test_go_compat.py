@@ -7,7 +7,7 @@ import time
 
 import pytest
 
-from examples.raftexample.cluster_processes import ClusterProcesses
+from examples.raftexample.chaos.cluster_processes import ClusterProcesses
 from examples.raftexample.settings import parse
 
 THREE = "http://127.0.0.1:1,http://127.0.0.1:2,http://127.0.0.1:3"

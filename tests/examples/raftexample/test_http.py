@@ -19,10 +19,10 @@ from store_cluster import StoreCluster
 from store_node import Client, run, serving
 from waiting import until
 
-from examples.raftexample import clients
 from examples.raftexample.api import MAX_KEY_BYTES, MAX_UPLOADS, MAX_VALUE_BYTES
 from examples.raftexample.client import Client as StoreClient
-from examples.raftexample.clients import OneLine
+from examples.raftexample.server import listener as clients
+from examples.raftexample.server.listener import OneLine
 from examples.raftexample.store import Store, command, put
 from pyraft.admin import http_port
 from pyraft.host import LogError

@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 from faulty_disk import HERE, FaultyDisk, compile_library
 
-from examples.raftexample import node
+from examples.raftexample.chaos.cluster_processes import ClusterProcesses
 from examples.raftexample.client import Client, RefusedError, UnknownOutcomeError
-from examples.raftexample.cluster_processes import ClusterProcesses
+from examples.raftexample.server import node
 from examples.raftexample.settings import Settings, parse
 from pyraft.disk.directory import DATA
 from pyraft.host import GroupError, Host

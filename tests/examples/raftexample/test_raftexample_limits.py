@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from processes import Scenario, run, running
 
-from examples.raftexample.cluster_processes import ClusterProcesses
+from examples.raftexample.chaos.cluster_processes import ClusterProcesses
 
 
 @pytest.mark.long

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 from processes import Scenario, run, running
 
+from examples.raftexample.chaos.cluster_processes import ClusterProcesses
 from examples.raftexample.client import RefusedError
-from examples.raftexample.cluster_processes import ClusterProcesses
 
 
 def founding(cluster: ClusterProcesses, id: int, urls: list[str], *more: str) -> list[str]:

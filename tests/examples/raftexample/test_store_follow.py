@@ -19,7 +19,7 @@ from plain_http import ask, lose_history, send, write
 from processes import QUICK
 from waiting import blocking_until
 
-from examples.raftexample.cluster_processes import ClusterProcesses
+from examples.raftexample.chaos.cluster_processes import ClusterProcesses
 from pyraft.processes import free_ports
 
 ODD = [b" a b", b"%41", b"+1", b"10:00+01", b"a&b=c#d", b"line\nbreak", "größe\u2028".encode(), b"\xfe", b"\xff\x00"]

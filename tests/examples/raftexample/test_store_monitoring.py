@@ -21,10 +21,11 @@ from store_cluster import StoreCluster
 from store_node import run, serving
 from waiting import blocking_until
 
-from examples.raftexample import clients, ctl
+from examples.raftexample import ctl
 from examples.raftexample.client import Client, RefusedError, UnknownOutcomeError
 from examples.raftexample.operation import endpoints
 from examples.raftexample.security.authority import make
+from examples.raftexample.server import listener as clients
 from pyraft.disk.files import DiskFiles
 from pyraft.host import Host
 

@@ -14,7 +14,7 @@ from store_cluster import StoreCluster
 
 from examples.raftexample.client import Client, UnavailableError
 from examples.raftexample.security.authority import make
-from pyraft.pem_files import client_context
+from pyraft.net.pem_files import client_context
 
 
 @pytest.mark.slow

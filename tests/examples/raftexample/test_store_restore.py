@@ -14,8 +14,8 @@ from store_cluster import StoreCluster
 from examples.raftexample import ctl
 from examples.raftexample import restore as command
 from examples.raftexample.api import MAX_KEY_BYTES, MAX_VALUE_BYTES
+from examples.raftexample.chaos.cluster_processes import ClusterProcesses
 from examples.raftexample.client import Client
-from examples.raftexample.cluster_processes import ClusterProcesses
 from examples.raftexample.ctl import backup_file
 from pyraft.host import DataDirectoryError
 

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from examples.raftexample import logs
+from examples.raftexample.server import logs
 from examples.raftexample.settings import Settings, parse
 
 

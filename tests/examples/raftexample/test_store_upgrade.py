@@ -12,12 +12,12 @@ from store_node import announce_only, node_of, run, serving
 from waiting import until
 
 from examples.raftexample import ctl
+from examples.raftexample.chaos.cluster_processes import ClusterProcesses
+from examples.raftexample.chaos.load import Load
 from examples.raftexample.chaos.template import Template
 from examples.raftexample.client import Client, RefusedError, UnavailableError, UnknownOutcomeError
-from examples.raftexample.cluster_processes import ClusterProcesses
-from examples.raftexample.load import Load
-from examples.raftexample.node import EXIT_REFUSED
 from examples.raftexample.operation import events
+from examples.raftexample.server.node import EXIT_REFUSED
 from examples.raftexample.store import (
     NEWEST_FORMAT,
     Store,
@@ -34,7 +34,8 @@ from pyraft.host import Host, NewerVersionError, Request
 LIMITS = {3: 200_000, 4: 1_000_000}
 VERSIONS = f"""
 from dataclasses import replace
-from examples.raftexample import node, store
+from examples.raftexample.server import node
+from examples.raftexample import store
 from examples.raftexample.chaos import template
 from examples.raftexample.store import formats
 

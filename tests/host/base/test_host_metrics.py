@@ -11,7 +11,7 @@ from real_hosts import TICK, cluster, run
 from waiting import until
 
 from pyraft.admin.metrics import Metrics
-from pyraft.host.base.figures import Figures
+from pyraft.host.base.metrics import HostMetrics
 
 
 @pytest.mark.slow
@@ -49,7 +49,7 @@ def test_blocked_event_loop_increases_the_count_of_late_ticks(tmp_path: Path) ->
 
 
 def test_late_tick_increments_the_counter_of_every_lateness_threshold_that_it_exceeds() -> None:
-    figures = Figures()
+    figures = HostMetrics()
     for late in (0.0, 0.0015, 0.03):
         figures.note_tick(late)
     counts = figures.as_dict()
@@ -58,7 +58,7 @@ def test_late_tick_increments_the_counter_of_every_lateness_threshold_that_it_ex
 
 
 def test_latency_histogram_buckets_are_cumulative() -> None:
-    figures = Figures()
+    figures = HostMetrics()
     for seconds in (0.0001, 0.001, 0.0011, 11.0):
         figures.reads.observe(seconds)
     counts = figures.as_dict()

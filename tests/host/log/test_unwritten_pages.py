@@ -22,7 +22,7 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has 
 
 
 class Cache:
-    """Turns the unwritten end of one file into zeros when it is evicted, whatever was written there meanwhile."""
+    """Scheduler the unwritten end of one file into zeros when it is evicted, whatever was written there meanwhile."""
 
     path = None
 

@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from pyraft.host import TlsFiles
-from pyraft.pem_files import client_context, read_pem
+from pyraft.net.pem_files import client_context, read_pem
 
 
 def shake_hands(client, server):

@@ -10,7 +10,7 @@ from virtual_time import run
 
 from pyraft import Config, Duties, LogWrite, MemoryStorage, RawNode, ReadyLoop
 from pyraft.disk.interface import Record, Write
-from pyraft.host.base.turns import Turns
+from pyraft.host.base.scheduler import Scheduler
 from pyraft.host.errors import LogError
 from pyraft.host.log.writer import Done
 from pyraft.host.replica.group_log import COMMIT_TICKS, GroupLog
@@ -46,7 +46,7 @@ class Group:
     def __init__(self) -> None:
         self.log = Log()
         self.failures: list[BaseException] = []
-        self.group_log = GroupLog(5, self.log, Turns(self.failures.append), HardState(3, 1, 7))
+        self.group_log = GroupLog(5, self.log, Scheduler(self.failures.append), HardState(3, 1, 7))
 
     def persist(self, state: HardState | None, *entries: Entry) -> LogWrite:
         write = wanted(list(entries), state)

@@ -14,7 +14,7 @@ from virtual_hosts import Hosts, play
 from waiting import until
 
 from pyraft.host import GroupOptions, NotLeaderError
-from pyraft.host.runtime.rest import ASK, RESTS, WAKE
+from pyraft.host.runtime.quiescence import ASK, RESTS, WAKE
 
 SOON = replace(QUICK, idle_ticks=5)
 

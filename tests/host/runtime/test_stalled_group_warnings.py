@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from pyraft.host.membership import Members
-from pyraft.host.runtime.complaints import Complaints
+from pyraft.host.runtime.stall_warnings import StallWarnings
 from raftpb import ConfState
 
 PATIENCE = 50
@@ -30,7 +30,7 @@ def peer(problem: str | None) -> Any:
 
 def test_leaderless_groups_with_the_same_cause_share_one_warning(caplog: pytest.LogCaptureFixture) -> None:
     groups = {number: without_leader(number) for number in range(1, 6)}
-    complaints = Complaints(0.1, lambda: {2: peer("it burns"), 3: peer(None)})
+    complaints = StallWarnings(0.1, lambda: {2: peer("it burns"), 3: peer(None)})
     complaints.on_ticks(PATIENCE // 2 - 1, {1: groups[1]})
     complaints.note_refusal(1, 3, "the group is not open on node 3")
     complaints.on_ticks(PATIENCE // 2, groups)
@@ -44,7 +44,7 @@ def test_leaderless_groups_with_the_same_cause_share_one_warning(caplog: pytest.
 
 def test_no_leader_warning_is_repeated_only_after_another_leader_is_lost(caplog: pytest.LogCaptureFixture) -> None:
     group = without_leader(1)
-    complaints = Complaints(0.1, lambda: {2: peer(None), 3: peer(None)})
+    complaints = StallWarnings(0.1, lambda: {2: peer(None), 3: peer(None)})
     for leader in (0, 0, 3, 0):
         group.leader = leader
         complaints.on_ticks(PATIENCE, {1: group})
@@ -56,7 +56,7 @@ def test_quiescent_group_logs_no_warning(caplog: pytest.LogCaptureFixture) -> No
     group = without_leader(1)
     group.leader = 1
     group.is_resting = True
-    complaints = Complaints(0.1, lambda: {2: peer(None), 3: peer(None)})
+    complaints = StallWarnings(0.1, lambda: {2: peer(None), 3: peer(None)})
     complaints.note_refusal(1, 3, "the group is not open on node 3")
     complaints.on_ticks(2 * PATIENCE, {1: group})
     assert not caplog.messages
@@ -67,7 +67,7 @@ def test_leader_warns_once_about_a_connected_node_that_does_not_serve_the_group(
 ) -> None:
     group = without_leader(1)
     peers = {3: peer("it burns")}
-    complaints = Complaints(0.1, lambda: peers)
+    complaints = StallWarnings(0.1, lambda: peers)
     complaints.note_refusal(1, 3, "the group is not open on node 3")
     group.leader = 2
     complaints.on_ticks(PATIENCE, {1: group})
@@ -87,7 +87,7 @@ def test_warning_that_a_peer_does_not_serve_a_group_is_logged_only_once_its_mess
 ) -> None:
     group = without_leader(1)
     group.leader = 1
-    complaints = Complaints(0.1, lambda: {3: peer(None)})
+    complaints = StallWarnings(0.1, lambda: {3: peer(None)})
     complaints.note_refusal(1, 3, "the group is not open on node 3")
     for _ in range(5):
         complaints.on_ticks(PATIENCE - 1, {1: group})
@@ -100,7 +100,7 @@ def test_warning_that_a_peer_does_not_serve_a_group_is_logged_only_once_its_mess
 
 def test_hanging_disk_logs_one_warning_per_stall_for_all_groups(caplog: pytest.LogCaptureFixture) -> None:
     groups = {number: without_leader(number) for number in range(1, 6)}
-    complaints = Complaints(0.1, dict)
+    complaints = StallWarnings(0.1, dict)
     for ticks in (PATIENCE - 1, PATIENCE, PATIENCE + 1, 0, PATIENCE):
         for group in groups.values():
             group.leader = 1

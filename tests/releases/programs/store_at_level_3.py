@@ -3,6 +3,7 @@
 import sys
 
 from examples.raftexample.node import serve
+
 from examples.raftexample.store import formats
 
 formats.FOUNDING = 3

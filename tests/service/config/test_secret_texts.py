@@ -12,9 +12,9 @@ import traceback
 import pytest
 from cryptography import x509
 
-from pyraft import pem_files
 from pyraft.__main__ import main
 from pyraft.host import Client, Credential, HostOptions, Secret, TlsFiles
+from pyraft.net import pem_files
 from pyraft.service import SettingsError
 from pyraft.service.config.credentials import client_tls_from_env, secret_from_env
 

@@ -10,8 +10,8 @@ from random import Random
 from typing import Final
 
 from examples.raftexample.client import RefusedError, UnknownOutcomeError
+from examples.raftexample.client.sessions import WINDOW
 from examples.raftexample.cluster import Cluster
-from examples.raftexample.sessions import WINDOW
 from pyraft.blocks import Held, LockLostError, now
 from rafttest.virtual.machine import VirtualMachine
 from tests.simulators.client.nodes import Nodes

@@ -8,7 +8,7 @@ import sys
 import pytest
 from code_blocks import ROOT
 
-from examples.raftexample import failover, sessions
+from examples.raftexample.client import failover, sessions
 from examples.raftexample.cluster import Cluster, Lease
 from examples.raftexample.store import leases
 from pyraft.blocks import Held

@@ -4,7 +4,7 @@ Clients are served only by the leader, and only from what it has applied. This m
 `Transfers.on_ticks` decides whether its cause justifies a transfer.
 
 An equally slow member announces its lag within the request timeout or two election timeouts, whichever is longer
-(`pyraft.host.replica.fitness`). So the leader waits one election timeout more than that, and picks a successor that was
+(`pyraft.host.replica.health`). So the leader waits one election timeout more than that, and picks a successor that was
 never behind in that period. Where all members are slow, or all are stuck, the leader stays.
 """
 

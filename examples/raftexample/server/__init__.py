@@ -1,0 +1,1 @@
+"""One process of the store: its start, its port and its logs."""
