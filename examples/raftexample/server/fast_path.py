@@ -12,7 +12,7 @@ frequent requests, on every node. Both paths give identical responses:
   one complete request, and the data must consist of just the bytes up to the first empty line plus the body. Both
   checks are needed: the parser does not report trailing bytes, and it skips empty lines before a request.
 - Bytes that arrive while the fast path serves a request are buffered, and reading pauses until it has responded.
-- Header lines that the parser already accepted on this connection are not parsed again (`examples.raftexample.server.heads`).
+- Header lines that the parser already accepted on this connection are not parsed again (`heads`).
   Other requests are parsed a limited number at a time, as when all clients reconnect (`api.turns`).
 - The leader collects a PUT body that arrives in several reads, and counts it as an upload. If the body is late, the
   node stops, or anything else is unusual, aiohttp gets all the bytes and responds within the remaining time.

@@ -1,8 +1,8 @@
 """An argument that is not of its declared type (a loose value) has the same outcome in every build.
 
 The outcomes are recorded from the interpreted build. After a change of the API, add its parameters to a program and
-run `python tests/project/builds/outcomes.py --record`. If the compiled build then differs, convert the value where it enters
-the library.
+run `python tests/project/builds/outcomes.py --record`. If the compiled build then differs, convert the value where
+it enters the library.
 """
 
 import ast

@@ -1,7 +1,7 @@
 """Measure the share of the statements in the functions of `pyraft/host` that drawn runs execute:
 `python -m tests.simulators.real_hosts.share`.
 
-It runs `rafttest sim-host`, the simulators of the service and of deployments, and `python -m tests.simulators.real_hosts` under
+It runs `rafttest sim-host`, the simulators of the service and of deployments, and `tests.simulators.real_hosts` under
 coverage.py, and no other test. Statements that run at import do not count. The exit code is 1 if a law is broken, or if
 the share is below the target.
 """
