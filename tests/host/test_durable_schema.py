@@ -55,6 +55,27 @@ def test_statement_runs_once_although_deploys_remove_it_and_bring_it_back(tmp_pa
             restarted.save(b"2")
 
 
+@pytest.mark.parametrize("create", ["CREATE TEMP TABLE rates", "ATTACH ':memory:' AS other; CREATE TABLE other.rates"])
+def test_table_outside_the_state_is_filled_at_each_start_although_the_history_has_that_write(tmp_path, create):
+    """Release 0.19 has noted every write of `schema`."""
+    fill = " (rate); INSERT INTO rates VALUES (5);"
+    save_kept(variant(schema=f"{TABLE} CREATE TABLE rates {fill} DROP TABLE rates"), tmp_path)
+    with closing(variant(schema=TABLE + create + fill)(tmp_path)) as restarted:
+        assert restarted.column("SELECT rate FROM rates") == [5]
+
+
+def test_connection_that_has_built_the_state_stays_usable(tmp_path):
+    given = []
+    with closing(variant(set_up_connection=lambda _, connection: given.append(connection))(tmp_path)):
+        assert given[0].execute("SELECT item FROM orders").fetchall() == [("first",)]
+
+
+def test_subclass_keeps_the_obvious_private_names_for_its_own_ladder(tmp_path):
+    kind = variant(_migrations=[TABLE], _load_version=lambda _, connection: 1)
+    with closing(kind(tmp_path)) as orders:
+        assert (orders._migrations, orders.run("DELETE FROM orders")) == ([TABLE], "")
+
+
 def test_seed_is_not_repeated_after_a_kill_before_the_first_save(tmp_path):
     seeded = variant(schema="CREATE TABLE orders (item); INSERT INTO orders VALUES (1); INSERT INTO orders VALUES (1)")
     with closing(seeded(tmp_path / "state")), closing(seeded(killed(tmp_path / "state", tmp_path / "killed"))) as again:
