@@ -1,4 +1,4 @@
-"""The blocks of docs/reference/options.md and `InvalidReason` in core.md, from the fields and their docstrings."""
+"""The blocks of docs/reference/options.md, from the fields and their docstrings."""
 
 import ast
 import inspect
@@ -7,15 +7,15 @@ from enum import Enum
 from functools import partial
 from itertools import pairwise
 
-from pyraft import Config, InvalidReason
+from pyraft import Config
 from pyraft.host import GroupOptions, HostOptions
 
 
 def _documented(cls):
-    """Yield each assignment in the class with its docstring, which Python discards."""
+    """Yield each field of the class with its docstring, which Python discards."""
     (definition,) = ast.parse(inspect.getsource(cls)).body
     for field, text in pairwise(definition.body):
-        if isinstance(field, ast.AnnAssign | ast.Assign) and isinstance(text, ast.Expr):
+        if isinstance(field, ast.AnnAssign) and isinstance(text, ast.Expr):
             yield field, inspect.cleandoc(text.value.value)
 
 
@@ -56,13 +56,7 @@ def options(cls, *, corrections=False):
     return "\n\n".join(sections)
 
 
-def reasons():
-    items = (f"- `{field.targets[0].id}`: {text}" for field, text in _documented(InvalidReason))
-    return "\n".join(item.replace("\n", "\n  ") for item in items)
-
-
 BLOCKS = {
     **{cls.__name__: partial(options, cls) for cls in (Config, HostOptions, GroupOptions)},
     "corrections": partial(options, Config, corrections=True),
-    "reasons": reasons,
 }

@@ -52,10 +52,16 @@ def on_page_markdown(markdown, *, page, files, **_):
 
 
 def _for_site(link, folder, source, files):
-    """Return a link to the target's place on the site, or its path as code if the site does not contain it."""
+    """Return a link to the target's place on the site, or its path as code if the site does not contain it.
+
+    A link such as `pyraft/io/storage.py#pyraft.io.SqliteStorage` leads to the docstring: in a checkout to its file,
+    and on the site to the API's page.
+    """
     target = posixpath.normpath(posixpath.join(folder, link["path"]))
     if not (ROOT / target).exists():
         LOG.warning("%s links to %s, which does not exist", source.src_uri, target)
+    if target.endswith(".py") and link["anchor"]:
+        return f"[{link['label']}][{link['anchor'][1:]}]"
     if file := files.get_file_from_path("index.md" if target == "README.md" else target.removeprefix("docs/")):
         path = posixpath.relpath(file.src_uri, posixpath.dirname(source.src_uri) or ".")
         return f"[{link['label']}]({path}{link['anchor'] or ''})"
