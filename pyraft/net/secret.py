@@ -178,7 +178,7 @@ class Secret(_OfText):
 
     Raises:
         ValueError: The text is empty, malformed or obviously not random.
-        ModuleNotFoundError: Neither `pyraft[admin]` nor `pyraft[service]` is installed.
+        ModuleNotFoundError: `cryptography` is missing; the extra `admin` of `pyraft-core` installs it.
     """
 
     _KIND = "secret"
@@ -297,7 +297,7 @@ def _authority(key: bytes) -> Any:
     try:
         return importlib.import_module("pyraft.net.authority").Authority(key)
     except ModuleNotFoundError as error:
-        raise ModuleNotFoundError(f"a secret {what_is_missing(error, 'service')}", name=error.name) from None
+        raise ModuleNotFoundError(f"a secret {what_is_missing(error, 'admin')}", name=error.name) from None
 
 
 def _read_keys(text: str) -> tuple[bytes, ...]:

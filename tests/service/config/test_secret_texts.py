@@ -226,7 +226,7 @@ def test_a_secret_needs_the_cryptography_package_and_a_credential_does_not():
     )
     text = Secret(ONE).credential()
     done = subprocess.run([sys.executable, "-c", code], input=text, capture_output=True, text=True, check=False)
-    assert "a secret needs the extra `service` (cryptography is missing)" in done.stderr
+    assert "a secret needs the extra `admin` (cryptography is missing)" in done.stderr
 
 
 def test_the_secret_credential_and_authority_commands_print_usable_output(tmp_path, capsys, monkeypatch):
