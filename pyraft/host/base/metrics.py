@@ -1,4 +1,4 @@
-"""HostMetrics: a host's metrics since it started, for operators and benchmarks.
+"""A host's metrics since it started, for operators and benchmarks.
 
 The counters only increase, so subtract two samples to get a rate. `Host.figures` returns them by name.
 """

@@ -1,4 +1,4 @@
-"""Scheduler: the host's scheduler. A turn is one event loop callback that serves all groups with pending work.
+"""Schedules a host's groups in turns. A turn is one event loop callback that serves all groups with pending work.
 
     messages, ticks, requests, finished writes ─> turn: propose, Readys, messages, writes, applying, answers
 
@@ -37,7 +37,7 @@ several iterations, and would otherwise wait for a slow state machine at each.
 
 
 class Group(Protocol):
-    """The interface of a group that the `Scheduler` scheduler serves."""
+    """The interface of a group that the `Scheduler` serves."""
 
     def prepare(self) -> None:
         """Pass pending input to the Raft node. Called once per turn if the group was marked."""

@@ -48,7 +48,7 @@ class Collaborators(NamedTuple):
     reports: Reporter
     log: QuietLog
     random: Random
-    figures: HostMetrics
+    metrics: HostMetrics
     transfers: Transfers
     verdict: Callable[[int, Refusal | None], None]
     first_notes: Callable[[], Iterable[tuple[int, bytes]]]

@@ -24,7 +24,7 @@ class MessageLane:
     congestion.
     """
 
-    def __init__(self, peer: int, limits: Limits, reports: Reporter, figures: HostMetrics) -> None:
+    def __init__(self, peer: int, limits: Limits, reports: Reporter, metrics: HostMetrics) -> None:
         self.is_open = True
         """True while messages may be queued: when connected, and during the first attempt. Otherwise they would go
         stale.
@@ -35,7 +35,7 @@ class MessageLane:
         self._peer = peer
         self._reports = reports
         self._limits = limits
-        self._metrics = figures
+        self._metrics = metrics
         self._queue: deque[tuple[int, bytes]] = deque()
         self._notes: list[bytes] = []
         self._note_bytes = 0

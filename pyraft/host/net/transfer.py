@@ -111,11 +111,11 @@ class SnapshotProgress:
 class Transfers:
     """All snapshot transfers to or from this node, and their shared limits."""
 
-    def __init__(self, store: SnapshotStore, workers: Workers, limits: Limits, figures: HostMetrics) -> None:
+    def __init__(self, store: SnapshotStore, workers: Workers, limits: Limits, metrics: HostMetrics) -> None:
         self.store = store
         self.workers = workers
         self.limits = limits
-        self.figures = figures
+        self.metrics = metrics
         self.active: list[SnapshotProgress] = []
         self.slots = asyncio.Semaphore(limits.outgoing_snapshots)
         """Limits the number of snapshots sent concurrently, except those that peers fetch."""
@@ -165,7 +165,7 @@ class Transfers:
             group, peer, False, size, size - missing, now, size - missing, name=self.store.name_of(group)
         )
         self.active.append(progress)
-        self.figures.snapshot_resumed_bytes += size - missing
+        self.metrics.snapshot_resumed_bytes += size - missing
         try:
             connection.write(encode_want(sorted(partial.missing)))
             await self._receive_blocks(connection, partial, progress, check_needed)
@@ -202,7 +202,7 @@ class Transfers:
         except ValueError as error:
             raise FrameError(str(error)) from None
         progress.add(len(data))
-        self.figures.snapshot_received_bytes += len(data)
+        self.metrics.snapshot_received_bytes += len(data)
         connection.write(encode_arrived(number))
 
     async def _read_block(self, connection: Connection, partial: Partial, missing: set[int]) -> tuple[int, bytes]:
@@ -332,7 +332,7 @@ class _Sender:
             piece = data[offset : offset + PIECE_BYTES]
             await shared.rate_out.take(len(piece))
             self._connection.write(encode_piece(number, offset, piece))
-            shared.figures.snapshot_sent_bytes += len(piece)
+            shared.metrics.snapshot_sent_bytes += len(piece)
             await self._connection.drain()
 
     async def _wait(self) -> None:

@@ -139,7 +139,7 @@ class MemberHealth:
         self._snapshot_index, self._unsure_ticks = index, 0
         self._was_behind, self._mark, self._age = True, self._known, 0
 
-    def note_rest(self) -> None:
+    def note_quiesced(self) -> None:
         """Record that the group has quiesced: this node has applied the leader's last entry and gets no more ticks."""
         self._behind_ticks = 0
         self.note_commit(self._replica.state.applied)
@@ -147,11 +147,11 @@ class MemberHealth:
 
     def note_leader(self) -> None:
         """Record a leader change."""
-        self.doubt()
+        self.forget_commit()
         if self._replica.leads:
             self.note_commit(self._replica.node.basic_status().last_index)
 
-    def doubt(self) -> None:
+    def forget_commit(self) -> None:
         """Mark the leader's commit index as unknown, after a leader change or a lost message."""
         self._was_behind = self._is_behind()
         if self._unsure_ticks is None:

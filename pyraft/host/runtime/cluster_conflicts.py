@@ -1,9 +1,9 @@
-"""Detects rivals: nodes that `HostOptions.founders` lists but that belong to another cluster of the same name.
+"""Detects nodes that `HostOptions.founders` lists but that belong to another cluster of the same name.
 
 A cluster's id is derived from its initial member list. So empty nodes that start with a longer list would bootstrap a
-second cluster instead of joining. Their groups wait for the rival (`runtime.founding`), and this module says why.
+second cluster instead of joining. Their groups wait for the listed node (`runtime.founding`), and this module says why.
 
-A rival is forgotten when the refusals end, since it may have had the wrong list and been stopped for that.
+A conflict is forgotten when the refusals end, since the node may have had the wrong list and been stopped for that.
 """
 
 from __future__ import annotations

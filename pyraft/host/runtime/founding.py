@@ -33,7 +33,7 @@ class NewGroups:
         groups: Mapping[int, Driver],
         announcements: Announcements,
         transport: Transport,
-        rivals: ClusterConflicts,
+        cluster_conflicts: ClusterConflicts,
         spawn: Callable[[Coroutine[None, None, None]], object],
         retry_seconds: float,
     ) -> None:
@@ -42,7 +42,7 @@ class NewGroups:
         self._groups = groups
         self._announcements = announcements
         self._transport = transport
-        self._rivals = rivals
+        self._cluster_conflicts = cluster_conflicts
         self._spawn = spawn
         self._retry_seconds = retry_seconds
         self._removed: set[int] = set()
@@ -71,7 +71,7 @@ class NewGroups:
     def why_waiting(self, group: Driver) -> str:
         """Return why this node, which has nothing of `group`, must not become its leader; empty if it may."""
         if absent := self._absent_voters(group):
-            remedy = self._rivals.problem or (
+            remedy = self._cluster_conflicts.problem or (
                 "If the group has run before, mount this node's volume. If it is new, start all its initial members "
                 "once, or remove from the cluster those that will not come"
             )

@@ -1,4 +1,4 @@
-"""Quiescing ("rest"): an idle group gets no ticks, and its leader sends no heartbeats.
+"""Quiescence: an idle group gets no ticks, and its leader sends no heartbeats.
 
     the leader, idle for some ticks        asks the other members to quiesce, instead of sending a heartbeat
     a member that has applied everything   quiesces, and confirms
@@ -32,13 +32,13 @@ from pyraft.host.runtime.presence import Presence
 
 ASK: Final = 3
 """The kinds of notes used for quiescing. `pyraft.host.runtime.routing` has the other kinds."""
-RESTS: Final = 4
+QUIESCED: Final = 4
 WAKE: Final = 5
 BEAT: Final = 6
 LIST: Final = 8
 
 _ASK: Final = struct.Struct(">QQQ")
-_RESTS: Final = struct.Struct(">QQ")
+_QUIESCED: Final = struct.Struct(">QQ")
 _WAKE: Final = struct.Struct(">Q")
 _BEAT: Final = struct.Struct(">Q")
 SILENT_TICKS: Final = 3
@@ -59,9 +59,9 @@ heartbeat to learn the commit index.
 class _QuiesceRequest:
     """A leader's pending quiesce request: its last index, who has confirmed, and the absent members."""
 
-    def __init__(self, last: int, rests: dict[int, bool], absent: set[int]) -> None:
+    def __init__(self, last: int, confirmed: dict[int, bool], absent: set[int]) -> None:
         self.last = last
-        self.rests = rests
+        self.confirmed = confirmed
         self.absent = absent
 
 
@@ -122,7 +122,7 @@ class Quiescence:
 
     # -- quiescing
 
-    def try_to_rest(self, number: int, group: Driver, is_crowded: bool) -> bool:
+    def try_to_quiesce(self, number: int, group: Driver, is_crowded: bool) -> bool:
         """Ask an idle group's members to quiesce if that is due. Return True if the group should skip this tick.
 
         `is_crowded` says that many groups of this host are awake.
@@ -185,23 +185,23 @@ class Quiescence:
                 return
             if group.options.idle_ticks and group.is_idle(last):
                 self._begin(number, {sender}, set())
-                self._send_note(sender, RESTS, _RESTS.pack(number, term))
-        elif kind == RESTS and len(data) == _RESTS.size:
-            number, term = _RESTS.unpack(data)
+                self._send_note(sender, QUIESCED, _QUIESCED.pack(number, term))
+        elif kind == QUIESCED and len(data) == _QUIESCED.size:
+            number, term = _QUIESCED.unpack(data)
             asked = self._asked.get(number)
-            if asked is None or sender not in asked.rests or self._groups[number].basic_status().term != term:
+            if asked is None or sender not in asked.confirmed or self._groups[number].basic_status().term != term:
                 return
-            asked.rests[sender] = True
-            if all(asked.rests.values()) and self._groups[number].is_idle(asked.last):
+            asked.confirmed[sender] = True
+            if all(asked.confirmed.values()) and self._groups[number].is_idle(asked.last):
                 del self._asked[number]
-                self._begin(number, asked.rests, asked.absent)
+                self._begin(number, asked.confirmed, asked.absent)
         elif kind == WAKE and len(data) == _WAKE.size:
             self.wake(_WAKE.unpack(data)[0], tells=False)
 
     def _begin(self, number: int, others: Iterable[int], absent: set[int]) -> None:
         self._quiescent[number] = tuple(sorted(others))
         self._idle.pop(number, None)
-        self._groups[number].set_resting(True)
+        self._groups[number].set_quiesced(True)
         self._changed(number, True)
         if absent:
             self._without[number] = absent
@@ -249,7 +249,7 @@ class Quiescence:
             return
         self._without.pop(number, None)
         self._returned.pop(number, None)
-        self._groups[number].set_resting(False)
+        self._groups[number].set_quiesced(False)
         self._changed(number, False)
         for id in others:
             if tells:
@@ -271,6 +271,6 @@ class Quiescence:
         """
         asked = self._asked.get(number)
         self.wake(number)
-        for id in sorted(asked.rests) if asked is not None else ():
+        for id in sorted(asked.confirmed) if asked is not None else ():
             self._send_note(id, WAKE, _WAKE.pack(number))
         self._idle.pop(number, None)

@@ -49,19 +49,19 @@ def test_blocked_event_loop_increases_the_count_of_late_ticks(tmp_path: Path) ->
 
 
 def test_late_tick_increments_the_counter_of_every_lateness_threshold_that_it_exceeds() -> None:
-    figures = HostMetrics()
+    metrics = HostMetrics()
     for late in (0.0, 0.0015, 0.03):
-        figures.note_tick(late)
-    counts = figures.as_dict()
+        metrics.note_tick(late)
+    counts = metrics.as_dict()
     names = ("ticks", "ticks_late_1_ms", "ticks_late_2_ms", "ticks_late_20_ms", "ticks_late_50_ms")
     assert [counts[name] for name in names] == [3, 2, 1, 1, 0]
 
 
 def test_latency_histogram_buckets_are_cumulative() -> None:
-    figures = HostMetrics()
+    metrics = HostMetrics()
     for seconds in (0.0001, 0.001, 0.0011, 11.0):
-        figures.reads.observe(seconds)
-    counts = figures.as_dict()
+        metrics.reads.observe(seconds)
+    counts = metrics.as_dict()
     assert [counts[f"reads_within_{bound}_us"] for bound in (250, 500, 1000, 2500, 10_000_000)] == [1, 1, 2, 3, 3]
     assert (counts["reads"], counts["read_microseconds"], counts["writes"]) == (4, 11_002_200, 0)
 

@@ -84,10 +84,10 @@ def test_follower_persists_a_received_snapshot_before_the_entries_that_follow_it
         class OtherGroup:
             def prepare(self) -> None:
                 if arriving:
-                    follower.turns.mark(self)
+                    follower.scheduler.mark(self)
                     follower.group.driver.step(arriving.pop(0))
 
-        follower.turns.mark(OtherGroup())
+        follower.scheduler.mark(OtherGroup())
         await asyncio.sleep(0.05)
         written = [(write.snapshot is not None, len(write.entries)) for write in follower.disk.writes]
         assert written[-2:] == [(True, 0), (False, len(entries))]

@@ -31,10 +31,10 @@ async def outvote_leader(hosts, options=None):
     await hosts.until(lambda: hosts.group(1).why_unfit().startswith("the state"))
 
 
-@pytest.mark.parametrize("rests", [False, True])
-def test_outvoted_leader_refuses_calls_and_hands_over(rests):
+@pytest.mark.parametrize("quiesces", [False, True])
+def test_outvoted_leader_refuses_calls_and_hands_over(quiesces):
     async def scenario(hosts):
-        await outvote_leader(hosts, GroupOptions(idle_ticks=20 if rests else 0))
+        await outvote_leader(hosts, GroupOptions(idle_ticks=20 if quiesces else 0))
         group = hosts.group(1)
         for call in (group.read(), group.read(max_age=math.inf), group.propose(b"more")):
             with pytest.raises(NotServedError, match=OUTVOTED) as refusal:

@@ -210,7 +210,7 @@ def test_a_client_keeps_its_connection_to_a_busy_node() -> None:
     play(scenario)
 
 
-# -- what a host concludes from slowness ends with its cause: at rest, in a closed group, under another leader
+# -- what a host concludes from slowness ends with its cause: in a quiesced or closed group, or under another leader
 
 
 async def flood(group, size: int, rate: int) -> None:

@@ -38,36 +38,36 @@ def ticked(monkeypatch):
     return names
 
 
-def all_rest(hosts, names=NAMES):
+def all_quiesced(hosts, names=NAMES):
     return all(hosts.group(id, name).driver.is_resting for id in hosts.hosts for name in names)
 
 
-async def until_rest(hosts, names=NAMES):
-    await until(lambda: all_rest(hosts, names), seconds=60, every=0.2)
+async def until_quiesced(hosts, names=NAMES):
+    await until(lambda: all_quiesced(hosts, names), seconds=60, every=0.2)
 
 
 @pytest.mark.slow
 def test_groups_of_a_dead_leader_spread_over_the_survivors_and_quiesce_again(small_limits, ticked, caplog):
     async def scenario(hosts: Hosts):
         await hosts.start_all(*NAMES)
-        await until_rest(hosts)
+        await until_quiesced(hosts)
         assert not caplog.messages
         for name in NAMES:
             await hosts.lead(3, name)
-        await until_rest(hosts)
+        await until_quiesced(hosts)
         hosts.kill(3)
         await asyncio.sleep(0.3)
         await asyncio.gather(*(hosts.serves(1, name) for name in NAMES))  # all clients are at one survivor
         led = Counter(hosts.group(1, name).leader for name in NAMES)
         assert led.keys() == {1, 2}
         assert max(led.values()) <= 0.65 * len(NAMES)
-        await until_rest(hosts)
+        await until_quiesced(hosts)
         ticked[1].clear()
         await hosts.propose(1, name="g7")
-        await until_rest(hosts)
+        await until_quiesced(hosts)
         assert set(ticked[1]) == {"g7"}
         await hosts.start(3, *NAMES)
-        await until_rest(hosts)
+        await until_quiesced(hosts)
         assert hosts.notebooks[3, "g7"].lines == [b"x"]
 
     play(scenario)
@@ -98,10 +98,10 @@ def test_quiescent_groups_elect_a_new_leader_when_theirs_loses_power(small_limit
     async def scenario(hosts: Hosts):
         names = NAMES[:15]
         await hosts.start_all(*names)
-        await until_rest(hosts, names)
+        await until_quiesced(hosts, names)
         hosts.kill(3, loses_power=True)
         await hosts.until(lambda: all(hosts.group(1, name).leader in (1, 2) for name in names))
-        await until_rest(hosts, names)
+        await until_quiesced(hosts, names)
 
     play(scenario)
 
@@ -118,7 +118,7 @@ def test_restarted_learner_catches_up_with_a_quiescent_group():
         await hosts.read(2)
         hosts.kill(2)
         await hosts.propose(1)
-        await until_rest(hosts, ["main"])
+        await until_quiesced(hosts, ["main"])
         await hosts.start(2, "main")
         await hosts.until(lambda: hosts.notebooks[2, "main"].lines == [b"x"])
 

@@ -1,4 +1,4 @@
-"""Quiescent ("resting") groups: they send no heartbeats, and wake up for a request or when their leader is lost."""
+"""Quiesced groups: they send no heartbeats, and wake up for a request or when their leader is lost."""
 
 from __future__ import annotations
 
@@ -14,23 +14,23 @@ from virtual_hosts import Hosts, play
 from waiting import until
 
 from pyraft.host import GroupOptions, NotLeaderError
-from pyraft.host.runtime.quiescence import ASK, RESTS, WAKE
+from pyraft.host.runtime.quiescence import ASK, QUIESCED, WAKE
 
 SOON = replace(QUICK, idle_ticks=5)
 
 
 @asynccontextmanager
-async def at_rest(directory: Path, *names: str, size: int = 3) -> AsyncIterator[Cluster]:
-    """A cluster whose groups have come to rest on all members."""
+async def quiesced_cluster(directory: Path, *names: str, size: int = 3) -> AsyncIterator[Cluster]:
+    """A cluster whose groups have quiesced on all members."""
     async with cluster(directory, size=size) as nodes:
         for name in names:
             await asyncio.gather(*(nodes.open_group(id, name, options=SOON) for id in nodes.hosts))
             await nodes.group(1, name).propose(b"first")
-        await until(lambda: all(rests(nodes, name) for name in names))
+        await until(lambda: all(is_quiesced(nodes, name) for name in names))
         yield nodes
 
 
-def rests(nodes: Cluster, name: str = "main") -> bool:
+def is_quiesced(nodes: Cluster, name: str = "main") -> bool:
     return all(group.driver.is_resting for group in nodes.groups(name).values())
 
 
@@ -59,14 +59,14 @@ def test_quiescent_group_sends_no_raft_messages() -> None:
 @pytest.mark.parametrize("size", [1, 3])
 def test_quiescent_group_serves_without_an_election_and_quiesces_again(tmp_path: Path, size: int) -> None:
     async def scenario() -> None:
-        async with at_rest(tmp_path, "main", size=size) as nodes:
+        async with quiesced_cluster(tmp_path, "main", size=size) as nodes:
             for id, group in nodes.groups().items():
                 term = group.term
                 assert await group.propose(b"from %d" % id)
                 await group.read()
                 assert not group.driver.is_resting
                 assert group.term == term, "no election was needed"
-                await until(lambda: rests(nodes))
+                await until(lambda: is_quiesced(nodes))
             assert len({tuple(nodes.notebooks[id, "main"].lines) for id in nodes.hosts}) == 1
 
     run(scenario())
@@ -79,19 +79,19 @@ def test_leader_that_gets_a_request_while_quiescing_stays_awake(tmp_path: Path) 
             await asyncio.gather(*(nodes.open_group(id, options=SOON) for id in nodes.hosts))
             await nodes.group(1).propose(b"first")
             leader = await nodes.leader()
-            group, rest = nodes.group(leader), nodes.hosts[leader]._routing.rest
-            take_note, rested = rest.take_note, []
+            group, quiescence = nodes.group(leader), nodes.hosts[leader]._routing.quiescence
+            take_note, confirmed = quiescence.take_note, []
 
             def ask_first(sender: int, kind: int, data: bytes) -> None:
-                if kind == RESTS:
+                if kind == QUIESCED:
                     group.submit(b"second")
                 take_note(sender, kind, data)
-                if kind == RESTS:
-                    rested.append(group.driver.is_resting)
+                if kind == QUIESCED:
+                    confirmed.append(group.driver.is_resting)
 
-            rest.take_note = ask_first  # type: ignore[method-assign]
-            await until(lambda: len(rested) > 1)
-            assert rested[:2] == [False, False]
+            quiescence.take_note = ask_first  # type: ignore[method-assign]
+            await until(lambda: len(confirmed) > 1)
+            assert confirmed[:2] == [False, False]
 
     run(scenario())
 
@@ -99,7 +99,7 @@ def test_leader_that_gets_a_request_while_quiescing_stays_awake(tmp_path: Path) 
 @pytest.mark.slow
 def test_quiescent_followers_replace_a_stopped_leader(tmp_path: Path) -> None:
     async def scenario() -> None:
-        async with at_rest(tmp_path, "main") as nodes:
+        async with quiesced_cluster(tmp_path, "main") as nodes:
             before = await nodes.leader()
             await nodes.stop(before)
             assert await nodes.leader() != before
@@ -114,10 +114,10 @@ def test_quiescent_followers_replace_a_leader_whose_host_hangs(tmp_path: Path) -
     """
 
     async def scenario() -> None:
-        async with at_rest(tmp_path, "main") as nodes:
+        async with quiesced_cluster(tmp_path, "main") as nodes:
             before = await nodes.leader()
             host = nodes.hosts[before]
-            host._routing.rest.tick = host._clock._tick = lambda *_: None  # type: ignore[method-assign]
+            host._routing.quiescence.tick = host._clock._tick = lambda *_: None  # type: ignore[method-assign]
             others = [group for id, group in nodes.groups().items() if id != before]
             await until(lambda: any(group.leader not in (0, before) for group in others))
 
@@ -125,10 +125,10 @@ def test_quiescent_followers_replace_a_leader_whose_host_hangs(tmp_path: Path) -
 
 
 async def one_leads_both(nodes: Cluster) -> int:
-    """Let the leader of `main` lead `other` too; return it when both are at rest."""
+    """Let the leader of `main` lead `other` too; return it when both have quiesced."""
     leader = await nodes.leader()
     await nodes.group(leader, "other").transfer(leader)
-    await until(lambda: rests(nodes, "other") and rests(nodes))
+    await until(lambda: is_quiesced(nodes, "other") and is_quiesced(nodes))
     return leader
 
 
@@ -139,11 +139,11 @@ def test_quiescent_followers_replace_a_leader_that_closes_the_group(tmp_path: Pa
     """
 
     async def scenario() -> None:
-        async with at_rest(tmp_path, "main", "other") as nodes:
+        async with quiesced_cluster(tmp_path, "main", "other") as nodes:
             before = await one_leads_both(nodes)
             await nodes.hosts[before].close_group("main")
             await until(lambda: all(group.leader not in (0, before) for group in nodes.groups().values()))
-            assert rests(nodes, "other")
+            assert is_quiesced(nodes, "other")
 
     run(scenario())
 
@@ -156,22 +156,22 @@ def test_followers_replace_a_leader_that_closes_the_group_while_quiescing(tmp_pa
     """
 
     async def scenario() -> None:
-        async with at_rest(tmp_path, "main", "other") as nodes:
+        async with quiesced_cluster(tmp_path, "main", "other") as nodes:
             before = await one_leads_both(nodes)
-            rest = nodes.hosts[before]._routing.rest
-            take_note = rest.take_note
+            quiescence = nodes.hosts[before]._routing.quiescence
+            take_note = quiescence.take_note
             late: list[int] = []
             closing: list[asyncio.Future[None]] = []
 
             def lose(sender: int, kind: int, data: bytes) -> None:
-                if kind != RESTS:
+                if kind != QUIESCED:
                     take_note(sender, kind, data)
                     return
                 late.append(sender)
                 if len(late) == 2:
                     closing.append(asyncio.ensure_future(nodes.hosts[before].close_group("main")))
 
-            rest.take_note = lose  # type: ignore[method-assign]
+            quiescence.take_note = lose  # type: ignore[method-assign]
             await nodes.group(before).propose(b"second")
             await until(lambda: bool(closing) and closing[0].done())
             await until(lambda: all(group.leader not in (0, before) for group in nodes.groups().values()))
@@ -221,7 +221,7 @@ def test_follower_quiesces_only_if_it_is_caught_up_and_asked_by_its_current_lead
             assert not is_taken((leader + 1) % 3 + 1, number, term, last), "not the leader"
             assert not is_taken(leader, number + 1, term, last), "no such group"
             assert not is_taken(leader, number), "too short"
-            routing.take_note(leader, RESTS, b"".join(value.to_bytes(8) for value in (number, term)))
+            routing.take_note(leader, QUIESCED, b"".join(value.to_bytes(8) for value in (number, term)))
             routing.take_note(leader, WAKE, (number + 1).to_bytes(8))
             routing._host.reason = "this node has failed"
             assert not is_taken(leader, number, term, last), "the host has failed"
@@ -231,10 +231,10 @@ def test_follower_quiesces_only_if_it_is_caught_up_and_asked_by_its_current_lead
     run(scenario())
 
 
-# -- a leader closes a group that rests
+# -- a leader closes a quiesced group
 
 
-async def bring_two_groups_to_rest(hosts: Hosts) -> None:
+async def quiesce_two_groups(hosts: Hosts) -> None:
     await hosts.start_all("main", "other")
     for name in ("main", "other"):
         await hosts.lead(1, name)
@@ -259,7 +259,7 @@ def lose_wakes(hosts: Hosts, id: int, seconds: float) -> None:
 @pytest.mark.parametrize("seconds", [0.05, 3.0], ids=["one note", "the answers to lists too"])
 def test_quiescent_followers_replace_a_closed_leader_even_if_its_wake_up_message_is_lost(seconds: float) -> None:
     async def scenario(hosts: Hosts) -> None:
-        await bring_two_groups_to_rest(hosts)
+        await quiesce_two_groups(hosts)
         lose_wakes(hosts, 1, seconds)
         await hosts.on(1, hosts.hosts[1].close_group("main"))
         await hosts.until(lambda: hosts.group(2).leader in (2, 3))
@@ -270,7 +270,7 @@ def test_quiescent_followers_replace_a_closed_leader_even_if_its_wake_up_message
 
 def test_quiescent_followers_elect_a_leader_after_a_follower_and_the_leader_close_within_a_tick() -> None:
     async def scenario(hosts: Hosts) -> None:
-        await bring_two_groups_to_rest(hosts)
+        await quiesce_two_groups(hosts)
         await hosts.on(2, hosts.hosts[2].close_group("main"))
         await asyncio.sleep(0.002)
         await hosts.on(1, hosts.hosts[1].close_group("main"))
@@ -281,7 +281,7 @@ def test_quiescent_followers_elect_a_leader_after_a_follower_and_the_leader_clos
 
 def test_redirecting_a_client_to_the_leader_wakes_a_quiescent_follower() -> None:
     async def scenario(hosts: Hosts) -> None:
-        await bring_two_groups_to_rest(hosts)
+        await quiesce_two_groups(hosts)
         lose_wakes(hosts, 1, 1000)
         await hosts.on(1, hosts.hosts[1].close_group("main"))
         await asyncio.sleep(3)

@@ -12,11 +12,11 @@ from pyraft.host.runtime.stall_warnings import StallWarnings
 from raftpb import ConfState
 
 PATIENCE = 50
-"""Ticks of 0.1 s after which a group without a leader complains."""
+"""Ticks of 0.1 s after which a group without a leader is logged."""
 
 
 def without_leader(number: int) -> Any:
-    """A group of three on node 1, as far as complaints look at it."""
+    """A group of three on node 1, as far as `StallWarnings` looks at it."""
     members = Members(ConfState(voters=(1, 2, 3)))
     quiet = {"leader": 0, "is_resting": False, "log": SimpleNamespace(ticks_under_way=0)}
     quiet["life"] = SimpleNamespace(is_removed=False, suspended="")
@@ -30,12 +30,12 @@ def peer(problem: str | None) -> Any:
 
 def test_leaderless_groups_with_the_same_cause_share_one_warning(caplog: pytest.LogCaptureFixture) -> None:
     groups = {number: without_leader(number) for number in range(1, 6)}
-    complaints = StallWarnings(0.1, lambda: {2: peer("it burns"), 3: peer(None)})
-    complaints.on_ticks(PATIENCE // 2 - 1, {1: groups[1]})
-    complaints.note_refusal(1, 3, "the group is not open on node 3")
-    complaints.on_ticks(PATIENCE // 2, groups)
+    warnings = StallWarnings(0.1, lambda: {2: peer("it burns"), 3: peer(None)})
+    warnings.on_ticks(PATIENCE // 2 - 1, {1: groups[1]})
+    warnings.note_refusal(1, 3, "the group is not open on node 3")
+    warnings.on_ticks(PATIENCE // 2, groups)
     assert not caplog.messages
-    complaints.on_ticks(1, groups)
+    warnings.on_ticks(1, groups)
     one, others = caplog.messages
     away = "voters cannot be reached (node 2: it burns"
     assert one == f"no leader for 5 s in group g1: 2 of 3 {away}; node 3: the group is not open on node 3)"
@@ -44,10 +44,10 @@ def test_leaderless_groups_with_the_same_cause_share_one_warning(caplog: pytest.
 
 def test_no_leader_warning_is_repeated_only_after_another_leader_is_lost(caplog: pytest.LogCaptureFixture) -> None:
     group = without_leader(1)
-    complaints = StallWarnings(0.1, lambda: {2: peer(None), 3: peer(None)})
+    warnings = StallWarnings(0.1, lambda: {2: peer(None), 3: peer(None)})
     for leader in (0, 0, 3, 0):
         group.leader = leader
-        complaints.on_ticks(PATIENCE, {1: group})
+        warnings.on_ticks(PATIENCE, {1: group})
     text = "no leader for 5 s in group g1: all voters can be reached; an election is under way"
     assert caplog.messages == [text, text]
 
@@ -56,9 +56,9 @@ def test_quiescent_group_logs_no_warning(caplog: pytest.LogCaptureFixture) -> No
     group = without_leader(1)
     group.leader = 1
     group.is_resting = True
-    complaints = StallWarnings(0.1, lambda: {2: peer(None), 3: peer(None)})
-    complaints.note_refusal(1, 3, "the group is not open on node 3")
-    complaints.on_ticks(2 * PATIENCE, {1: group})
+    warnings = StallWarnings(0.1, lambda: {2: peer(None), 3: peer(None)})
+    warnings.note_refusal(1, 3, "the group is not open on node 3")
+    warnings.on_ticks(2 * PATIENCE, {1: group})
     assert not caplog.messages
 
 
@@ -67,18 +67,18 @@ def test_leader_warns_once_about_a_connected_node_that_does_not_serve_the_group(
 ) -> None:
     group = without_leader(1)
     peers = {3: peer("it burns")}
-    complaints = StallWarnings(0.1, lambda: peers)
-    complaints.note_refusal(1, 3, "the group is not open on node 3")
+    warnings = StallWarnings(0.1, lambda: peers)
+    warnings.note_refusal(1, 3, "the group is not open on node 3")
     group.leader = 2
-    complaints.on_ticks(PATIENCE, {1: group})
+    warnings.on_ticks(PATIENCE, {1: group})
     group.leader = 1
-    complaints.on_ticks(PATIENCE, {1: group})
+    warnings.on_ticks(PATIENCE, {1: group})
     assert not caplog.messages  # the transport says why it is not connected
     peers[3] = peer(None)
-    complaints.on_ticks(PATIENCE - 1, {1: group})
+    warnings.on_ticks(PATIENCE - 1, {1: group})
     assert not caplog.messages
     for _ in range(5):
-        complaints.on_ticks(1, {1: group})
+        warnings.on_ticks(1, {1: group})
     assert caplog.messages == ["group g1: node 3 does not serve it: the group is not open on node 3"]
 
 
@@ -87,24 +87,24 @@ def test_warning_that_a_peer_does_not_serve_a_group_is_logged_only_once_its_mess
 ) -> None:
     group = without_leader(1)
     group.leader = 1
-    complaints = StallWarnings(0.1, lambda: {3: peer(None)})
-    complaints.note_refusal(1, 3, "the group is not open on node 3")
+    warnings = StallWarnings(0.1, lambda: {3: peer(None)})
+    warnings.note_refusal(1, 3, "the group is not open on node 3")
     for _ in range(5):
-        complaints.on_ticks(PATIENCE - 1, {1: group})
-        complaints.note_message(1, 3)
+        warnings.on_ticks(PATIENCE - 1, {1: group})
+        warnings.note_message(1, 3)
     assert not caplog.messages
-    assert "node 3" not in complaints.explain(group)
-    complaints.on_ticks(PATIENCE, {1: group})
+    assert "node 3" not in warnings.explain(group)
+    warnings.on_ticks(PATIENCE, {1: group})
     assert caplog.messages == ["group g1: node 3 does not serve it: the group is not open on node 3"]
 
 
 def test_hanging_disk_logs_one_warning_per_stall_for_all_groups(caplog: pytest.LogCaptureFixture) -> None:
     groups = {number: without_leader(number) for number in range(1, 6)}
-    complaints = StallWarnings(0.1, dict)
+    warnings = StallWarnings(0.1, dict)
     for ticks in (PATIENCE - 1, PATIENCE, PATIENCE + 1, 0, PATIENCE):
         for group in groups.values():
             group.leader = 1
             group.log.ticks_under_way = ticks
-        complaints.on_ticks(1, groups)
+        warnings.on_ticks(1, groups)
     text = "no write to the log has ended for 5 s: the disk is overloaded, or hangs, and holds up group "
     assert caplog.messages == [f"{text}g1, g2, g3 and 2 more"] * 2
