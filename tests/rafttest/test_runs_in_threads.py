@@ -14,7 +14,7 @@ from rafttest.host_sim.application import Ledger
 from rafttest.host_sim.run import RunObserver
 from rafttest.seeds.seed import Seed
 from tests.simulators.deployment import run as replicas
-from tests.simulators.service import run as parts
+from tests.simulators.service import run as service
 from tests.simulators.slow import seeds as slow
 
 pytestmark = pytest.mark.slow
@@ -33,7 +33,7 @@ LOWERS_CONSTANTS = partial(run_hosts, 8)
         pytest.param(partial(run_hosts, 7), id="hosts"),
         pytest.param(partial(slow.simulate, Seed(1)), id="slow"),
         pytest.param(partial(replicas.simulate, replicas.ReplicasRun(1, (), 10)), id="replicas"),
-        pytest.param(partial(parts.simulate, parts.PartsRun(1, (), 10)), id="parts", marks=pytest.mark.long),
+        pytest.param(partial(service.simulate, service.ServiceRun(1, (), 10)), id="service", marks=pytest.mark.long),
     ],
 )
 def test_seed_beside_one_that_lowers_constants_keeps_its_history(other):

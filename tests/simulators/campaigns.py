@@ -10,9 +10,9 @@ from typing import Final, TypeVar
 from rafttest.seeds.campaign import Campaign, Simulator, add_arguments, add_fault_arguments, seeds
 from tests.simulators.client.run import ClientRun
 from tests.simulators.deployment.run import ReplicasRun
-from tests.simulators.service.run import PartsRun
+from tests.simulators.service.run import ServiceRun
 
-R = TypeVar("R", PartsRun, ReplicasRun, ClientRun)
+R = TypeVar("R", ServiceRun, ReplicasRun, ClientRun)
 
 ENOUGH: Final = 1000
 """A run of --minutes with this many seeds must have reached every coverage point."""

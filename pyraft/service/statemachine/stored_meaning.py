@@ -14,7 +14,7 @@ from msgspec.msgpack import decode, encode
 from pyraft.service.encoding.argument_types import choices_of, elements_of
 from pyraft.service.encoding.dropped_fields import default_mark, stored_names
 from pyraft.service.encoding.value_types import NOT_ENCODED, default_of, records_in, types_in
-from pyraft.service.statemachine.code import Parts, short_hash
+from pyraft.service.statemachine.code import Hashes, short_hash
 
 _READERS: Final[dict[type, list[str]]] = {
     int: ["Int", "Literal", "Any", "Enum", "Float", "Decimal"],
@@ -24,7 +24,7 @@ _READERS: Final[dict[type, list[str]]] = {
 """The types that can read each kind of stored value, in a union's order of preference. The rest read only their own."""
 
 
-def meaning_of(state: type) -> Parts:
+def meaning_of(state: type) -> Hashes:
     """Return a hash for each value of an enum, each field that is stored by position, and each omitted default.
 
     The result also has the `conversions_of` the state.
@@ -32,7 +32,7 @@ def meaning_of(state: type) -> Parts:
     return _hashed(pair for kind in types_in(state) for pair in _meanings(kind)) | conversions_of(state, "self")
 
 
-def conversions_of(annotation: Any, name: str) -> Parts:
+def conversions_of(annotation: Any, name: str) -> Hashes:
     """Return a hash of the type as which each place within `annotation` reads a stored `int`, `float` and `str`.
 
     A place has no hash for a value that it refuses. So a wider type differs only if it converts what the other reads.
@@ -66,7 +66,7 @@ def _may_hold(kind: info.Type, stored: type) -> bool:
     return not isinstance(kind, info.LiteralType) or stored in map(type, kind.values)
 
 
-def _hashed(meanings: Iterable[tuple[str, object]]) -> Parts:
+def _hashed(meanings: Iterable[tuple[str, object]]) -> Hashes:
     found: dict[str, set[bytes]] = {}
     for name, meaning in meanings:
         found.setdefault(name, set()).add(encode(meaning))

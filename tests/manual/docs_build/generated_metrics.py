@@ -5,7 +5,7 @@ from unittest.mock import MagicMock
 from examples.raftexample.operation.metrics import NodeCollector
 from examples.shardkv.figures import Figures
 from pyraft.admin.metrics import _SUMS, Metrics
-from pyraft.service.server.admin_metrics import PartsMetrics
+from pyraft.service.server.admin_metrics import StoreMetrics
 
 
 def table(families):
@@ -28,7 +28,7 @@ def tables():
         "A node": [family for family in everything if family not in sums + of_a_group],
         "All groups of a node": sums,
         "Each group": of_a_group,
-        "A service": PartsMetrics(MagicMock).collect(),
+        "A service": StoreMetrics(MagicMock).collect(),
         "raftexample": NodeCollector(MagicMock()).collect(),
         "shardkv": Figures(MagicMock()).collect(),
     }

@@ -9,7 +9,7 @@ from rafttest.host_sim import options as host_options
 from rafttest.host_sim import seeded_run as hosts
 from rafttest.virtual.fault_loop import COMMON_FAULTS
 from tests.simulators.deployment import run as replicas
-from tests.simulators.service import run as parts
+from tests.simulators.service import run as service
 
 COMMON = set(COMMON_FAULTS)
 COMMON_OF_HOSTS = (COMMON - {"slow-link"}) | {"latency"}
@@ -18,8 +18,8 @@ simulators = pytest.mark.parametrize(
     ("make_run", "simulate", "faults", "common"),
     [
         pytest.param(hosts.SeededRun, hosts.simulate, host_options.FAULTS, COMMON_OF_HOSTS, id="hosts"),
-        pytest.param(parts.PartsRun, parts.simulate_parts, parts.FAULTS, COMMON, id="parts"),
-        pytest.param(parts.PartsRun, parts.simulate_failing, parts.FAULTS, COMMON, id="failing"),
+        pytest.param(service.ServiceRun, service.simulate_store, service.FAULTS, COMMON, id="service"),
+        pytest.param(service.ServiceRun, service.simulate_failing, service.FAULTS, COMMON, id="failing"),
         pytest.param(replicas.ReplicasRun, replicas.simulate, replicas.FAULTS, COMMON, id="replicas"),
     ],
 )

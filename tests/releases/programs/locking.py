@@ -5,14 +5,14 @@ import sys
 from contextlib import suppress
 
 from pyraft.service import BlockingNode, LockLostError, Service, Settings, connect
-from pyraft.service.store.state import PartsState
+from pyraft.service.api import STATES
 
 
 def write(caller):
     """Write as a holder, and then as a former one that does not know it yet. Print whose write has stayed."""
     with suppress(LockLostError), caller.lock("a", ttl=60) as lock:
         caller.kv.set("owner", "holder")
-        caller.call(PartsState.release, lock.name, lock.token)
+        caller.call(STATES["parts"].release, lock.name, lock.token)
         caller.kv.set("owner", "former")
     print(caller.kv.get("owner"), flush=True)
 

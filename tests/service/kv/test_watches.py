@@ -12,7 +12,7 @@ from pyraft.service import HistoryLostError, LockLostError, LockTimeoutError, Se
 from pyraft.service.server import client_port
 from pyraft.service.statemachine.machine import Machine
 from pyraft.service.store import key_queries, watch_feeds
-from pyraft.service.store.state import PartsState
+from pyraft.service.store.state import StoreState
 from rafttest.service import run, start_cluster
 
 either = pytest.mark.parametrize(
@@ -249,7 +249,7 @@ def test_a_watch_response_holds_only_the_oldest_changes_once_it_reaches_its_byte
         client = nodes.client()
         after = (await client.kv.items()).revision
         await flood(client.kv, value=bytes(50_000))
-        reached, events = await client.call(PartsState.changes, "", after)
+        reached, events = await client.call(StoreState.changes, "", after)
         assert (len(events), reached) == (21, after + 21)
 
     on_cluster(test)
@@ -350,7 +350,7 @@ def test_a_burst_of_slow_reads_does_not_hold_back_a_write_until_it_ends(monkeypa
 @pytest.mark.slow
 @either
 def test_lock_and_job_waiters_are_woken_promptly_without_polling(pick, monkeypatch):
-    looks = count_calls(monkeypatch, PartsState, "_place")
+    looks = count_calls(monkeypatch, StoreState, "_place")
 
     async def test(nodes):
         caller = pick(nodes)
@@ -379,7 +379,7 @@ def test_a_lock_waiter_that_times_out_leaves_the_queue():
             for timeout in (0.5, 1e-6):
                 with pytest.raises(LockTimeoutError):
                     await use(nodes.client(), timeout=timeout)
-                assert len((await nodes.leader()).state(PartsState).queues["a"]) == 1
+                assert len((await nodes.leader()).state(StoreState).queues["a"]) == 1
 
     on_cluster(test)
 

@@ -13,7 +13,7 @@ from pyraft.host import RequestRefusedError, TermChangedError
 from pyraft.service import CommandError, LockLostError, Service, Table, unfenced
 from pyraft.service.statemachine.envelope import ENVELOPE, wrap
 from pyraft.service.statemachine.protocol_versions import raise_level
-from pyraft.service.store.state import PartsState
+from pyraft.service.store.state import StoreState
 from rafttest.service import run, start_cluster
 
 COUNTS = Table("counts/", int)
@@ -57,7 +57,7 @@ async def later(caller, key="late"):
 
 async def take_away(nodes, lock):
     """End the lease without the holder's knowledge, as if it were paused just after its last look at the clock."""
-    await nodes.client().call(PartsState.release, lock.name, lock.token)
+    await nodes.client().call(StoreState.release, lock.name, lock.token)
     assert lock.is_held
 
 

@@ -11,7 +11,7 @@ import pytest
 from waiting import blocking_until
 
 from pyraft.service import BlockingNode, LockLostError, LockTimeoutError, Service, Settings, connect, unfenced
-from pyraft.service.store.state import PartsState
+from pyraft.service.store.state import StoreState
 
 pytestmark = pytest.mark.slow
 
@@ -34,7 +34,7 @@ def caller(request, app):
 
 
 def take_away(caller, lock):
-    caller.call(PartsState.release, lock.name, lock.token)
+    caller.call(StoreState.release, lock.name, lock.token)
 
 
 def test_a_thread_writes_nothing_in_the_block_of_a_lost_lock_and_is_free_after_it(caller):
@@ -120,7 +120,7 @@ def test_fastapi_runs_background_tasks_and_later_requests_whatever_became_of_a_l
         with suppress(LockLostError):
             async with app.lock("a") as lock:
                 tasks.add_task(app.kv.set, "after a lost lock", 1)
-                await app.call(PartsState.release, lock.name, lock.token)
+                await app.call(StoreState.release, lock.name, lock.token)
                 await app.kv.set("lost", 1)
 
     @api.get("/dependency", dependencies=[fastapi.Depends(locked)])

@@ -9,7 +9,7 @@ import pytest
 
 from pyraft.host import GroupOptions, NotServedError, RemovedError, SessionExpiredError
 from pyraft.service import LockTimeoutError, Service
-from pyraft.service.store.state import PartsState
+from pyraft.service.store.state import StoreState
 from rafttest.service import run, start_cluster
 
 TTL = 300
@@ -31,7 +31,7 @@ class Refusals:
         call, end = client.call, now() + seconds
 
         async def refusing(method, *arguments):
-            if method in (PartsState.release, PartsState.end_turn):
+            if method in (StoreState.release, StoreState.end_turn):
                 self.times.append(now())
                 self.arguments.append(arguments)
                 if now() < end:

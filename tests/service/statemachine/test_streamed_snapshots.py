@@ -13,7 +13,7 @@ from pyraft.host.snapshots.store import snapshots_in
 from pyraft.service import Service
 from pyraft.service.statemachine.machine import Machine
 from pyraft.service.statemachine.snapshot_file import MAGIC
-from pyraft.service.store.snapshot import SavedParts
+from pyraft.service.store.snapshot import SavedStore
 from raftpb import SnapshotMetadata
 
 
@@ -33,10 +33,10 @@ def check_is_as_msgspec_writes(machine, values):
     data = machine.capture()()
     body = data[len(MAGIC) + 1 :]
     whole = msgspec.msgpack.decode(body, type=tuple[str, int, int, dict[str, bytes]])
-    parts = msgspec.msgpack.decode(whole[3]["parts"], type=SavedParts)
+    saved = msgspec.msgpack.decode(whole[3]["parts"], type=SavedStore)
     assert msgspec.msgpack.encode(whole) == body
-    assert msgspec.msgpack.encode(parts) == whole[3]["parts"]
-    assert {key.decode(): value for key, value, _ in parts.pairs} == values
+    assert msgspec.msgpack.encode(saved) == whole[3]["parts"]
+    assert {key.decode(): value for key, value, _ in saved.pairs} == values
     loaded = new_machine()
     loaded.install(data)
     assert (loaded.digest(), loaded.capture()()) == (machine.digest(), data)

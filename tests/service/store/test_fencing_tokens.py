@@ -14,7 +14,7 @@ from pyraft.service.calls.environment import WALL_CLOCK
 from pyraft.service.server.token_floor import raise_floor
 from pyraft.service.statemachine.machine import Machine, begin
 from pyraft.service.statemachine.protocol_versions import LEVELS
-from pyraft.service.store.state import PartsState
+from pyraft.service.store.state import StoreState
 from rafttest.service import cluster as virtual
 from rafttest.service import run, start_cluster
 from rafttest.virtual.connection import OUTSIDE
@@ -232,8 +232,8 @@ def call(machine, method, *args):
 
 
 def next_token(machine, term, seconds):
-    call(machine, PartsState.raise_floor, term, seconds * 10**6)
-    return call(machine, PartsState.enqueue, "import", 1000, True)[0]
+    call(machine, StoreState.raise_floor, term, seconds * 10**6)
+    return call(machine, StoreState.enqueue, "import", 1000, True)[0]
 
 
 def copy_of(machine):

@@ -306,13 +306,13 @@ def test_a_lock_outlasts_an_election():
 
 
 def test_fencing_tokens_and_key_revisions_after_a_restore_exceed_those_issued_since_the_backup():
-    old = state.PartsState()
+    old = state.StoreState()
     old.begin_epoch(1000)
     old.put("a", b"\x01", 0, None)
     backup = old.capture()()
     token, _ = old.enqueue("a", 1000, True)
     revision = old.put("a", b"\x02", 0, None)
-    new = state.PartsState.from_snapshot(backup)
+    new = state.StoreState.from_snapshot(backup)
     new.begin_epoch(1001)
     assert new.enqueue("a", 1000, True)[0] > token
     assert new.put("a", b"\x03", 0, None) > revision
@@ -321,14 +321,14 @@ def test_fencing_tokens_and_key_revisions_after_a_restore_exceed_those_issued_si
 
 
 def test_a_duplicate_command_to_advance_the_lease_clock_does_not_expire_a_key_early():
-    parts = state.PartsState()
-    parts.put("a", b"\x01", 1000, None)
-    parts.step(0, 5000)
-    parts.step(1, 600)
-    parts.step(1, 700)
-    assert parts.find("a") is not None
-    parts.step(2, 400)
-    assert parts.find("a") is None
+    store = state.StoreState()
+    store.put("a", b"\x01", 1000, None)
+    store.step(0, 5000)
+    store.step(1, 600)
+    store.step(1, 700)
+    assert store.find("a") is not None
+    store.step(2, 400)
+    assert store.find("a") is None
 
 
 # -- jobs

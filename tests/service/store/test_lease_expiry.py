@@ -12,7 +12,7 @@ from pyraft.service import Service
 from pyraft.service.calls.lease_time import share_time
 from pyraft.service.store import state
 from pyraft.service.store.errors import LocksFullError
-from pyraft.service.store.state import PartsState, Place
+from pyraft.service.store.state import Place, StoreState
 from rafttest.service import run, start_cluster
 
 
@@ -29,19 +29,19 @@ def lifetimes(ttl, disturb, *, latency=0.001, size=3, seed=0):
     async def main():
         nodes = await start_cluster(service(), size, replay=False)
         leader, clock = await nodes.leader(), asyncio.get_running_loop().time
-        token, _ = await leader.call(PartsState.enqueue, "job", 1000 * ttl, True)
+        token, _ = await leader.call(StoreState.enqueue, "job", 1000 * ttl, True)
         began = clock()
         await asyncio.gather(
             leader.kv.set("key", 1, ttl=ttl),
-            leader.call(PartsState.claim, "job", token, 1000 * ttl),
-            leader.call(PartsState.renew, "job", token, 1000 * ttl),
+            leader.call(StoreState.claim, "job", token, 1000 * ttl),
+            leader.call(StoreState.renew, "job", token, 1000 * ttl),
         )
         disturbing, lived = asyncio.create_task(disturb(nodes)), {}
         while len(lived) < 3:
             await asyncio.sleep(0.02)
-            for parts in (node.state(PartsState) for node in nodes if node.is_up):
-                if parts.turns and parts.revision() > 1:
-                    ended = (not parts.find("key"), not parts.place("job", token), parts.is_due("job", 1000 * ttl))
+            for store in (node.state(StoreState) for node in nodes if node.is_up):
+                if store.turns and store.revision() > 1:
+                    ended = (not store.find("key"), not store.place("job", token), store.is_due("job", 1000 * ttl))
                     lived = {n: clock() - began for n, has in enumerate(ended) if has} | lived
         disturbing.cancel()
         return min(lived.values()), max(lived.values())
@@ -87,7 +87,7 @@ def test_repeatedly_asking_the_leader_to_advance_the_lease_clock_does_not_delay_
             tasks.create_task(write(nodes, 0.5))
             while True:
                 await asyncio.sleep(pause)
-                await (await nodes.leader()).call(PartsState.step, state.ASK, 0)
+                await (await nodes.leader()).call(StoreState.step, state.ASK, 0)
 
     least, most = lifetimes(60, disturb, latency=0.3)
     assert 60 <= least <= most <= 63
@@ -174,50 +174,50 @@ def test_an_epoch_setting_below_the_wall_clock_does_not_lower_the_epoch_or_token
 
 
 def at_level_2():
-    parts = PartsState()
-    parts.level = 2
-    return parts
+    store = StoreState()
+    store.level = 2
+    return store
 
 
-def step(parts, elapsed, uncounted=0):
-    parts.full_step(parts.leases.steps, elapsed, uncounted)
+def step(store, elapsed, uncounted=0):
+    store.full_step(store.leases.steps, elapsed, uncounted)
 
 
-def take_turn(parts, name, every=0):
-    token, _ = parts.enqueue(name, 1000, True)
+def take_turn(store, name, every=0):
+    token, _ = store.enqueue(name, 1000, True)
     try:
-        return parts.claim(name, token, every)
+        return store.claim(name, token, every)
     finally:
-        parts.release(name, token)
+        store.release(name, token)
 
 
 def test_time_that_the_lease_clock_adds_retroactively_shortens_old_leases_but_not_newly_granted_ones():
-    parts = at_level_2()
-    parts.put("old", b"", 1000, None)
-    step(parts, 0)
-    parts.put("new", b"", 1000, None)
-    step(parts, 0)
-    step(parts, 999, 3000)
-    assert (parts.find("old"), bool(parts.find("new"))) == (None, True)
-    step(parts, 1)
-    assert parts.find("new") is None
+    store = at_level_2()
+    store.put("old", b"", 1000, None)
+    step(store, 0)
+    store.put("new", b"", 1000, None)
+    step(store, 0)
+    step(store, 999, 3000)
+    assert (store.find("old"), bool(store.find("new"))) == (None, True)
+    step(store, 1)
+    assert store.find("new") is None
     with pytest.raises(ValueError, match="at_once"):
         Leases().make_up(1)
 
 
 def test_keys_expire_in_bounded_batches_without_delaying_the_expiry_of_a_lock(monkeypatch):
     monkeypatch.setattr(state, "AT_ONCE", 10)
-    parts = at_level_2()
+    store = at_level_2()
     for number in range(100):
-        parts.put(str(number), b"", 1000, None)
-    token, _ = parts.enqueue("lock", 2000, True)
+        store.put(str(number), b"", 1000, None)
+    token, _ = store.enqueue("lock", 2000, True)
     for _ in range(11):
-        step(parts, 0)
-    step(parts, 2000)
-    assert (len(parts.scan("")[1]), parts.place("lock", token)) == (90, Place.GONE)
+        step(store, 0)
+    step(store, 2000)
+    assert (len(store.scan("")[1]), store.place("lock", token)) == (90, Place.GONE)
     for number in range(45):  # writes go on with the work, however long the next step takes
-        assert parts.put(f"new {number}", b"", 1000, None) == parts.find(f"new {number}")[1]
-    assert len(parts.scan("")[1]) == 45
+        assert store.put(f"new {number}", b"", 1000, None) == store.find(f"new {number}")[1]
+    assert len(store.scan("")[1]) == 45
 
 
 @pytest.mark.slow
@@ -235,24 +235,24 @@ def test_the_leader_expires_batches_of_keys_without_pausing_between_them(monkeyp
 
 def test_new_lock_and_job_names_are_refused_at_the_size_limit_until_unused_ones_are_freed(monkeypatch):
     monkeypatch.setattr(state, "MAX_NAME_BYTES", 1600)
-    parts = at_level_2()
-    assert [take_turn(parts, "idle"), take_turn(parts, "rare", state.IDLE_JOB), take_turn(parts, "long")] == [1, 1, 1]
+    store = at_level_2()
+    assert [take_turn(store, "idle"), take_turn(store, "rare", state.IDLE_JOB), take_turn(store, "long")] == [1, 1, 1]
     with pytest.raises(LocksFullError, match="jobs"):
-        take_turn(parts, "more")
-    tokens = [parts.enqueue(name, 2 * state.IDLE_JOB, True)[0] for name in ("long", "a", "a")]
+        take_turn(store, "more")
+    tokens = [store.enqueue(name, 2 * state.IDLE_JOB, True)[0] for name in ("long", "a", "a")]
     with pytest.raises(LocksFullError, match="locks"):
-        parts.enqueue("b", 1000, True)
-    parts.release("a", tokens[2])
-    step(parts, 0)
-    step(parts, state.IDLE_JOB)
-    assert parts.claim("long", tokens[0], 0) == 2
-    assert [take_turn(parts, "idle"), take_turn(parts, "rare")] == [1, 2]
-    assert parts.enqueue("b", 1000, True)[0] > tokens[2]
+        store.enqueue("b", 1000, True)
+    store.release("a", tokens[2])
+    step(store, 0)
+    step(store, state.IDLE_JOB)
+    assert store.claim("long", tokens[0], 0) == 2
+    assert [take_turn(store, "idle"), take_turn(store, "rare")] == [1, 2]
+    assert store.enqueue("b", 1000, True)[0] > tokens[2]
 
 
-def draw_call(random, parts):
+def draw_call(random, store):
     name, length = random.choice("abcdefgh"), random.randrange(30)
-    token = random.choice(parts.queues.get(name, [0]))
+    token = random.choice(store.queues.get(name, [0]))
     return random.choice(
         [
             *[("put", name, b"", length, None)] * 3,
@@ -261,17 +261,17 @@ def draw_call(random, parts):
             ("renew", name, token, length),
             ("release", name, token),
             ("claim", name, token, length),
-            ("step", parts.leases.steps, length // 3),
+            ("step", store.leases.steps, length // 3),
         ]
     )
 
 
 @pytest.mark.slow
 def test_results_snapshots_and_digests_at_protocol_version_1_match_a_recorded_hash():
-    random, parts, whole = Random(1), PartsState(), blake2b(digest_size=8)
+    random, store, whole = Random(1), StoreState(), blake2b(digest_size=8)
     for _ in range(3000):
-        name, *args = draw_call(random, parts)
-        whole.update(repr(getattr(parts, name)(*args)).encode() + parts.capture()() + parts.digest())
+        name, *args = draw_call(random, store)
+        whole.update(repr(getattr(store, name)(*args)).encode() + store.capture()() + store.digest())
     assert whole.hexdigest() == "6b87f7bc2733c74f"
 
 
@@ -279,20 +279,20 @@ def test_results_snapshots_and_digests_at_protocol_version_1_match_a_recorded_ha
 def test_a_state_loaded_from_a_snapshot_behaves_like_the_original(monkeypatch):
     monkeypatch.setattr(state, "AT_ONCE", 1)
     monkeypatch.setattr(state, "IDLE_JOB", 40)
-    random, parts = Random(2), PartsState()
+    random, store = Random(2), StoreState()
     for number in range(3000):
-        loaded = PartsState.from_snapshot(parts.capture()())
-        parts.level = loaded.level = 1 if number < 300 else 2
-        name, *args = draw_call(random, parts)
-        if name == "step" and parts.level > 1:
+        loaded = StoreState.from_snapshot(store.capture()())
+        store.level = loaded.level = 1 if number < 300 else 2
+        name, *args = draw_call(random, store)
+        if name == "step" and store.level > 1:
             name, args = "full_step", [*args, random.randrange(5)]
-        assert getattr(parts, name)(*args) == getattr(loaded, name)(*args)
-        assert (parts.digest(), parts.capture()()) == (loaded.digest(), loaded.capture()())
+        assert getattr(store, name)(*args) == getattr(loaded, name)(*args)
+        assert (store.digest(), store.capture()()) == (loaded.digest(), loaded.capture()())
 
 
 def test_states_with_different_lock_or_job_names_have_different_digests():
     states = [at_level_2() for _ in range(3)]
-    for parts, (lock, job) in zip(states, ["ac", "bc", "ad"], strict=True):
-        parts.enqueue(lock, 1000, True)
-        take_turn(parts, job)
-    assert len({parts.digest() for parts in states}) == 3
+    for store, (lock, job) in zip(states, ["ac", "bc", "ad"], strict=True):
+        store.enqueue(lock, 1000, True)
+        take_turn(store, job)
+    assert len({store.digest() for store in states}) == 3

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from rafttest.seeds.campaign import Simulator
 from tests.simulators.campaigns import ENOUGH, run_campaign
 from tests.simulators.service.invariants import COVERAGE_POINTS, SHOWN
-from tests.simulators.service.run import PartsRun, shrink, simulate
+from tests.simulators.service.run import ServiceRun, shrink, simulate
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -21,7 +21,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         shown=SHOWN,
         enough=ENOUGH,
     )
-    return run_campaign(simulator, PartsRun, __doc__, arguments)
+    return run_campaign(simulator, ServiceRun, __doc__, arguments)
 
 
 if __name__ == "__main__":

@@ -22,7 +22,7 @@ from pyraft.service.statemachine import snapshots
 from pyraft.service.statemachine.machine import Machine
 from pyraft.service.statemachine.schema import Schema
 from pyraft.service.store import snapshot
-from pyraft.service.store.state import PartsState
+from pyraft.service.store.state import StoreState
 from rafttest.seeds import scratch
 from rafttest.service.cluster import Cluster, ClusterNode, _Loop
 from rafttest.virtual.disk import VirtualDisk
@@ -117,7 +117,7 @@ class SimulatedCluster(Cluster):
 
     # -- restores
 
-    def restore(self, archive: bytes) -> PartsState:
+    def restore(self, archive: bytes) -> StoreState:
         """Replace the stopped members with a new cluster at the same addresses, restored from `archive`.
 
         Return the built-in store (keys and locks) that the new cluster starts with.
@@ -140,7 +140,7 @@ class SimulatedCluster(Cluster):
         self._replayed.clear()
         machine = self._replay(self.members[0], index)
         self._replayed.clear()  # The check of the next snapshot must not apply more entries to this machine.
-        return _parts_of(machine)
+        return _store_of(machine)
 
     def _fill_disk(self, node: ClusterNode, path: Path) -> None:
         """Run the real `backup.restore`, but write the log and the snapshots to the node's virtual disk."""
@@ -203,7 +203,7 @@ class SimulatedCluster(Cluster):
                 self._note_thresholds(loaded)
 
     def _note_thresholds(self, loaded: Machine) -> None:
-        pairs = _parts_of(loaded).keys.pairs
+        pairs = _store_of(loaded).keys.pairs
         if len(pairs) > 1 and sum(len(key) + len(pair[0]) for key, pair in pairs.items()) > snapshot._PIECE_BYTES:
             self._checker.note("pieces", "snapshots with keys in several pieces")
         if any(isinstance(field, list) and len(field) > snapshots._SLICE for field in astuple(loaded.states[""])):
@@ -226,20 +226,20 @@ def _snapshots_of(node: ClusterNode) -> SnapshotStore:
     return SnapshotStore(cast(Files, node._vm.disk.files))
 
 
-def _parts_of(machine: Machine) -> PartsState:
-    return next(state for state in machine.states.values() if isinstance(state, PartsState))
+def _store_of(machine: Machine) -> StoreState:
+    return next(state for state in machine.states.values() if isinstance(state, StoreState))
 
 
 def _contents(machine: Machine) -> dict[str, object]:
     """Return the replicated state by name, for comparison. This relies neither on `capture` nor on the digest alone."""
-    parts = _parts_of(machine)
+    store = _store_of(machine)
     return {
         "state": machine.states[""],
-        "keys": {key: pair[:2] for key, pair in parts.keys.pairs.items()},
-        "history": list(parts.keys.history.events),
-        "leases": [(sorted(one.rows()), sorted(one.batch()[1])) for one in (parts.leases, parts.holds)],
-        "queues": parts.queues,
-        "turns": parts.turns,
+        "keys": {key: pair[:2] for key, pair in store.keys.pairs.items()},
+        "history": list(store.keys.history.events),
+        "leases": [(sorted(one.rows()), sorted(one.batch()[1])) for one in (store.leases, store.holds)],
+        "queues": store.queues,
+        "turns": store.turns,
         "version and level": (machine.version, machine.format_level),
         "digest": machine.digest(is_whole=True).hex(),
     }

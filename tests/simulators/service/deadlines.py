@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from pyraft.service import Change, Held, Node, Turn
-from pyraft.service.store.state import PartsState
+from pyraft.service.store.state import StoreState
 from rafttest.virtual.process import Process
 from tests.simulators.service.cluster import SimulatedCluster
 from tests.simulators.service.invariants import Checker, running_process, virtual_loop
@@ -48,7 +48,7 @@ class _Deadline:
     what: str
     point: str
     """The coverage point to count if the event happens without any excused time."""
-    is_over: Callable[[PartsState], bool]
+    is_over: Callable[[StoreState], bool]
     begin: float
     length: float
     ways: int
@@ -84,7 +84,7 @@ class Deadlines:
     def note_key(self, write: Change, ttl: float) -> None:
         """Set the expiry deadline of a key whose write with a TTL has just returned."""
 
-        def is_over(state: PartsState) -> bool:
+        def is_over(state: StoreState) -> bool:
             return state.keys.revision_of(write.key.encode()) != write.revision
 
         what = f"the expiry of {write.key} (revision {write.revision}, ttl {ttl:g} s)"
@@ -101,7 +101,7 @@ class Deadlines:
         self._turns[name] = (deadline, every, turn.lock, running_process())
 
     def _note_death(self, held: Held) -> None:
-        def is_over(state: PartsState) -> bool:
+        def is_over(state: StoreState) -> bool:
             return held.token not in state.queues.get(held.name, ())
 
         self._dead.add(held.token)
@@ -124,7 +124,7 @@ class Deadlines:
             if working and self._has_quorum(working[0]):
                 self._put_off_turns(is_excused=False)
                 self._excuse(self._count_costly_steps(working[0]) * _STEP_HOPS * self._way)
-                self._check(working[0].state(PartsState), is_member_away=len(working) < len(cluster.members))
+                self._check(working[0].state(StoreState), is_member_away=len(working) < len(cluster.members))
             else:
                 self._put_off_turns(is_excused=True)
                 self._excuse(tick / 2)
@@ -143,7 +143,7 @@ class Deadlines:
 
     def _count_costly_steps(self, leader: Node) -> int:
         """Return the number of clock updates since the last poll whose commit time may have extended leases."""
-        state = leader.state(PartsState)
+        state = leader.state(StoreState)
         steps = 0 if self._steps is None else state.leases.steps - self._steps
         is_behind = state.leases.is_behind() or state.holds.is_behind()
         if is_behind and leader.level > 1:
@@ -190,7 +190,7 @@ class Deadlines:
             elif held.until and process.is_alive:
                 deadline.length = max(deadline.length, now - deadline.begin + self._options.tick / 2)
 
-    def _check(self, state: PartsState, is_member_away: bool) -> None:
+    def _check(self, state: StoreState, is_member_away: bool) -> None:
         now, checker = virtual_loop().now, self._checker
         for deadline in self._all():
             if deadline.is_over(state):

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from pyraft.host import GroupOptions
 from pyraft.service import CommandError, HostError, Service, State, command, query
-from pyraft.service.api import AsyncParts
+from pyraft.service.api import AsyncStore
 from pyraft.service.statemachine.protocol_versions import LEVELS
 from rafttest.service.cluster import Cluster, ClusterNode, _Loop
 from tests.simulators.service.invariants import Checker, virtual_loop
@@ -180,7 +180,7 @@ class _FailingRun(NodeFaults[ClusterNode]):
             else:
                 self._check_ledger(node, await node.call(ledger.read))
 
-    async def _pay(self, caller: AsyncParts, ledger: Any, number: int, kind: int) -> None:
+    async def _pay(self, caller: AsyncStore, ledger: Any, number: int, kind: int) -> None:
         try:
             await caller.call(ledger.pay, number, kind)
         except CommandError:
@@ -333,7 +333,7 @@ class _FailingRun(NodeFaults[ClusterNode]):
             node.resume()
             await asyncio.sleep(_STUTTER_SECONDS / 25)
 
-    async def _read_in_some_way(self, node: ClusterNode, client: AsyncParts, ledger: Any) -> list[int]:
+    async def _read_in_some_way(self, node: ClusterNode, client: AsyncStore, ledger: Any) -> list[int]:
         async def look_after(wait: Callable[[], Awaitable[object]]) -> list[int]:
             await wait()
             try:

@@ -12,7 +12,7 @@ import msgspec
 
 from pyraft.service import ChangeRefusedError, HostError, Node
 from pyraft.service.statemachine.protocol_versions import LEVELS
-from pyraft.service.store.state import PartsState
+from pyraft.service.store.state import StoreState
 from rafttest.service import ClusterNode
 from rafttest.virtual.fault_loop import COMMON_FAULTS
 from rafttest.virtual.machine import VirtualMachine
@@ -308,8 +308,8 @@ class Nemesis(NodeFaults[ClusterNode]):
         for node in cluster.members:
             self.release(node)
 
-        def begun() -> list[PartsState]:
-            states = [node.state(PartsState) for node in cluster.members if node.is_up]
+        def begun() -> list[StoreState]:
+            states = [node.state(StoreState) for node in cluster.members if node.is_up]
             return [state for state in states if state.epoch > saved.epoch]
 
         await self.until(begun)

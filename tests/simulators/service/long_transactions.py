@@ -14,7 +14,7 @@ from typing import Final, cast
 
 from pyraft.host import GroupOptions
 from pyraft.service import ContentionError, Service, Table, Transaction
-from pyraft.service.api import AsyncParts
+from pyraft.service.api import AsyncStore
 from rafttest.service.cluster import _Loop, start_cluster
 from tests.simulators.service.invariants import Checker, virtual_loop
 from tests.simulators.service.pages import read_pages
@@ -66,7 +66,7 @@ async def play_reports(checker: Checker, random: Random) -> None:
     cast(_Loop, virtual_loop()).latency = lambda *_: _LATENCY
     options = GroupOptions(request_seconds=_TIMEOUT)
     cluster = await start_cluster(Service(), plan.nodes, options=options, replay=False)
-    callers: list[AsyncParts] = [cluster.client(seconds=_TIMEOUT) for _ in range(plan.clients)]
+    callers: list[AsyncStore] = [cluster.client(seconds=_TIMEOUT) for _ in range(plan.clients)]
     callers += [node.node for node in cluster]
     await _ReportRun(checker, random, plan, callers).play()
 
@@ -74,7 +74,7 @@ async def play_reports(checker: Checker, random: Random) -> None:
 class _ReportRun:
     """One run in three phases: writers alone, writers with reports, and writers alone again."""
 
-    def __init__(self, checker: Checker, random: Random, plan: _Plan, callers: list[AsyncParts]) -> None:
+    def __init__(self, checker: Checker, random: Random, plan: _Plan, callers: list[AsyncStore]) -> None:
         self._checker = checker
         self._random = random
         self._plan = plan

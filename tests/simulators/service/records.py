@@ -12,7 +12,7 @@ from pyraft.blocks import Event
 from pyraft.host import Request
 from pyraft.service.statemachine.machine import Machine
 from pyraft.service.statemachine.schema import Schema
-from pyraft.service.store.state import PartsState
+from pyraft.service.store.state import StoreState
 from tests.simulators.service.invariants import TABLES
 
 FENCE: Final = "fence"
@@ -60,9 +60,9 @@ class LogReader:
                 self._index, self._position = index, 0
             for request in self._entries.get(index, ())[self._position :]:
                 self._position += 1
-                parts = next(state for state in self._machine.states.values() if isinstance(state, PartsState))
-                parts.on_change, self._changes = self._note, {}
-                holder = parts.queues.get(FENCE, [0])[0]
+                store = next(state for state in self._machine.states.values() if isinstance(state, StoreState))
+                store.on_change, self._changes = self._note, {}
+                holder = store.queues.get(FENCE, [0])[0]
                 self._machine.apply([request])
                 if self._changes:
                     yield Step(index, self._changes, holder)

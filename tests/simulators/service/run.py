@@ -35,7 +35,7 @@ _LOOK_SECONDS: Final = 0.1
 _MAX_RUNS: Final = 30
 
 
-class PartsRun(Seed):
+class ServiceRun(Seed):
     """A simulator run of the built-in keys, locks and jobs."""
 
     def options(self) -> Options:
@@ -45,14 +45,14 @@ class PartsRun(Seed):
         return replace(drawn, seconds=seconds, faults=self.faults(drawn.faults, FAULTS))
 
 
-def simulate(one: PartsRun, keeps_all: bool = False) -> Result:
+def simulate(one: ServiceRun, keeps_all: bool = False) -> Result:
     """Run a seed's four clusters in order, stopping at the first violation.
 
     The main cluster runs with faults and then without. The others test failing commands, slow transactions and write
     races.
     """
     with one_run_at_a_time():
-        result = simulate_parts(one, keeps_all)
+        result = simulate_store(one, keeps_all)
     for simulate_next in (simulate_failing, simulate_reports, simulate_rivals):
         if result.violation is not None:
             break
@@ -68,7 +68,7 @@ def simulate(one: PartsRun, keeps_all: bool = False) -> Result:
     return result
 
 
-def simulate_parts(one: PartsRun, keeps_all: bool = False) -> Result:
+def simulate_store(one: ServiceRun, keeps_all: bool = False) -> Result:
     """Run only the seed's main cluster, which tests keys, locks and jobs."""
     options = one.options()
     checker = Checker(MAX_DRIFT if "clocks" in options.faults else 0.0)
@@ -77,7 +77,7 @@ def simulate_parts(one: PartsRun, keeps_all: bool = False) -> Result:
         return _simulate(one, checker, lambda: _play(one.seed, options, checker), keeps_all)
 
 
-def simulate_failing(one: PartsRun, keeps_all: bool = False) -> Result:
+def simulate_failing(one: ServiceRun, keeps_all: bool = False) -> Result:
     """Run only the seed's cluster with commands that fail."""
     checker, random = Checker(0.0), Random(f"{one.seed} failing")
     only_on_disk = NO_CACHE | {"rafttest.virtual.disk.VirtualDisk.reads_back": True}
@@ -85,14 +85,14 @@ def simulate_failing(one: PartsRun, keeps_all: bool = False) -> Result:
         return _simulate(one, checker, lambda: play_failing(checker, random, one.options()), keeps_all)
 
 
-def simulate_reports(one: PartsRun, keeps_all: bool = False) -> Result:
+def simulate_reports(one: ServiceRun, keeps_all: bool = False) -> Result:
     """Run only the seed's cluster with slow transactions (reports). It has no faults."""
     checker, random = Checker(0.0), Random(f"{one.seed} reports")
     play = partial(play_reports, checker, random)
     return run_checked(play, checker, one.options(), invariant_of=_invariant_of, keeps_all=keeps_all, seed=one.seed)
 
 
-def simulate_rivals(one: PartsRun, keeps_all: bool = False) -> Result:
+def simulate_rivals(one: ServiceRun, keeps_all: bool = False) -> Result:
     """Run only the seed's cluster with write races. The only fault that applies is `thresholds`."""
     checker, random, options = Checker(0.0), Random(f"{one.seed} rivals"), one.options()
     thresholds = draw_thresholds(random) | draw_short_history(random)
@@ -102,7 +102,7 @@ def simulate_rivals(one: PartsRun, keeps_all: bool = False) -> Result:
 
 
 def _simulate(
-    one: PartsRun, checker: Checker, play: Callable[[], Coroutine[Any, Any, None]], keeps_all: bool
+    one: ServiceRun, checker: Checker, play: Callable[[], Coroutine[Any, Any, None]], keeps_all: bool
 ) -> Result:
     options = one.options()
     stays_at_level_1 = patch.multiple("pyraft.service.server.node", raise_level=AsyncMock(), COMMON_LEVEL=1)
@@ -212,7 +212,7 @@ async def _demand(
         raise
 
 
-def shrink(one: PartsRun, invariant: str) -> PartsRun:
+def shrink(one: ServiceRun, invariant: str) -> ServiceRun:
     """Return the smallest run found, within a few attempts, that still violates `invariant`."""
     options = one.options()
     ticks = round(options.seconds / options.tick)

@@ -12,7 +12,7 @@ from pyraft.host.snapshots.marks import Marks
 from pyraft.service.statemachine.machine import Machine
 from rafttest.virtual import disk
 from tests.simulators.service.invariants import Checker
-from tests.simulators.service.run import PartsRun, simulate_failing
+from tests.simulators.service.run import ServiceRun, simulate_failing
 
 
 def an_entry_from_before_the_start_is_marked(patch):
@@ -71,13 +71,13 @@ def test_simulator_detects_each_planted_bug_in_handling_failed_commands_and_name
     plant(monkeypatch)
     report = Checker.report  # another law may see the bug sooner
     monkeypatch.setattr(Checker, "report", lambda self, broken, detail: broken == law and report(self, broken, detail))
-    runs = islice((one for one in map(PartsRun, count(1)) if suits(one.options())), 60)
+    runs = islice((one for one in map(ServiceRun, count(1)) if suits(one.options())), 60)
     assert any(found is not None and found.law == law for found in (simulate_failing(one).violation for one in runs))
 
 
 @pytest.mark.slow
 def test_simulated_cluster_that_skips_failing_state_machine_commands_violates_no_invariant():
-    result = simulate_failing(PartsRun(2, ("level",)))
+    result = simulate_failing(ServiceRun(2, ("level",)))
     assert (result.violation, "commands skipped" in result.counts) == (None, True)
 
 
@@ -90,7 +90,7 @@ def test_failing_commands_replay_their_entries_from_the_disk_with_thresholds(mon
         return TailStorage(*first, lambda *span: reads.append(span) or read(*span), memory)
 
     monkeypatch.setattr(disk, "TailStorage", make_tail)
-    one = next(one for seed in count(1) if "thresholds" in (one := PartsRun(seed, ("level",))).options().faults)
+    one = next(one for seed in count(1) if "thresholds" in (one := ServiceRun(seed, ("level",))).options().faults)
     result = simulate_failing(one)
     assert (result.violation, "commands skipped" in result.counts) == (None, True)
     assert reads

@@ -21,13 +21,13 @@ from pyraft.service.statemachine import snapshots
 from pyraft.service.statemachine.machine import Machine
 from pyraft.service.statemachine.snapshot_file import CapturedFile
 from pyraft.service.store import snapshot
-from pyraft.service.store.state import PartsState
+from pyraft.service.store.state import StoreState
 from pyraft.service.store.watch_feeds import Feeds
 from pyraft.service.tables import contention
 from pyraft.service.tables.attempt import Attempt, HotName
 from tests.simulators.service import test_failure_invariants
 from tests.simulators.service.invariants import LAWS, Checker
-from tests.simulators.service.run import PartsRun, simulate, simulate_parts, simulate_reports, simulate_rivals
+from tests.simulators.service.run import ServiceRun, simulate, simulate_reports, simulate_rivals, simulate_store
 
 
 def holder_relies_on_more_than_its_lease(patch):
@@ -35,7 +35,7 @@ def holder_relies_on_more_than_its_lease(patch):
 
 
 def newest_waiter_is_served_first(patch):
-    dequeue = PartsState._dequeue
+    dequeue = StoreState._dequeue
 
     def reversing(self, name, token):
         was_first = self.queues[name][0] == token
@@ -43,7 +43,7 @@ def newest_waiter_is_served_first(patch):
         if was_first:
             self.queues.get(name, []).reverse()
 
-    patch.setattr(PartsState, "_dequeue", reversing)
+    patch.setattr(StoreState, "_dequeue", reversing)
 
 
 def first_step_after_a_grant_counts(patch):
@@ -52,14 +52,14 @@ def first_step_after_a_grant_counts(patch):
 
 
 def snapshot_forgets_the_turns(patch):
-    load = PartsState.from_stream
+    load = StoreState.from_stream
 
     def forgetting(reader):
         state = load(reader)
         state.turns.clear()
         return state
 
-    patch.setattr(PartsState, "from_stream", staticmethod(forgetting))
+    patch.setattr(StoreState, "from_stream", staticmethod(forgetting))
 
 
 def watch_skips_a_revision(patch):
@@ -156,14 +156,14 @@ def lease_of_a_lock_is_too_long(patch):
 
 
 def restore_skips_no_tokens(patch):
-    begin_epoch = PartsState.begin_epoch
+    begin_epoch = StoreState.begin_epoch
 
     def beginning(self, epoch):
         token = self.token
         begin_epoch(self, epoch)
         self.token = token
 
-    patch.setattr(PartsState, "begin_epoch", beginning)
+    patch.setattr(StoreState, "begin_epoch", beginning)
 
 
 def restore_skips_no_revisions(patch):
@@ -401,7 +401,7 @@ def test_simulation_of_slow_transactions_detects_each_planted_bug_and_names_the_
     law, plant, monkeypatch
 ):
     plant(monkeypatch)
-    violations = (simulate_reports(PartsRun(seed)).violation for seed in range(1, 30))
+    violations = (simulate_reports(ServiceRun(seed)).violation for seed in range(1, 30))
     assert any(found is not None and found.law == law for found in violations)
 
 
@@ -446,7 +446,7 @@ RIVAL_BUGS = [
 @pytest.mark.parametrize(("law", "plant"), RIVAL_BUGS)
 def test_simulation_of_racing_writers_detects_each_planted_bug_and_names_the_broken_invariant(law, plant, monkeypatch):
     plant(monkeypatch)
-    runs = islice((one for one in map(PartsRun, count(1)) if has(one.options(), "thresholds")), 30)
+    runs = islice((one for one in map(ServiceRun, count(1)) if has(one.options(), "thresholds")), 30)
     assert any(found is not None and found.law == law for found in (simulate_rivals(one).violation for one in runs))
 
 
@@ -471,14 +471,14 @@ POINTS_OF_PAGES_AND_WATCHES = {
 @pytest.mark.parametrize(
     ("simulate_one", "points"),
     [
-        pytest.param(simulate_parts, POINTS_OF_SNAPSHOTS_AND_LEASES, marks=pytest.mark.extended),
+        pytest.param(simulate_store, POINTS_OF_SNAPSHOTS_AND_LEASES, marks=pytest.mark.extended),
         (simulate_rivals, POINTS_OF_PAGES_AND_WATCHES),
     ],
 )
 def test_runs_with_small_size_limits_hit_snapshot_lease_paging_and_watch_edge_cases_without_violations(
     simulate_one, points
 ):
-    runs = (one for one in map(PartsRun, count(1)) if has(one.options(), "thresholds", "away", "reload"))
+    runs = (one for one in map(ServiceRun, count(1)) if has(one.options(), "thresholds", "away", "reload"))
     missing = set(points)
     for result in map(simulate_one, islice(runs, 20)):
         assert result.violation is None
@@ -499,14 +499,14 @@ def test_simulator_detects_each_planted_service_bug_and_names_the_broken_invaria
     plant(monkeypatch)
     report = Checker.report  # another law may see the bug sooner
     monkeypatch.setattr(Checker, "report", lambda self, broken, detail: broken == law and report(self, broken, detail))
-    runs = islice((one for one in map(PartsRun, count(1)) if suits(one.options())), 40)
-    assert any(found is not None and found.law == law for found in (simulate_parts(one).violation for one in runs))
+    runs = islice((one for one in map(ServiceRun, count(1)) if suits(one.options())), 40)
+    assert any(found is not None and found.law == law for found in (simulate_store(one).violation for one in runs))
 
 
 @pytest.mark.long
 @pytest.mark.extended
 def test_service_simulation_passes_with_the_same_trace_hash_from_python_and_from_the_command_line():
-    result = simulate(PartsRun(3, until=30))
+    result = simulate(ServiceRun(3, until=30))
     assert result.violation is None
     assert result.counts.keys() >= {"locks held", "turns", "keys expired"}
     command = [sys.executable, "-m", "tests.simulators.service", "--seed", "3", "--until", "30"]
@@ -516,21 +516,21 @@ def test_service_simulation_passes_with_the_same_trace_hash_from_python_and_from
 
 @pytest.mark.long
 def test_run_with_a_restore_from_backup_violates_no_invariant():
-    runs = islice((one for one in map(PartsRun, count(1)) if restores(one.options())), 10)
+    runs = islice((one for one in map(ServiceRun, count(1)) if restores(one.options())), 10)
     result = next(one for one in map(simulate, runs) if one.violation or "restores" in one.counts)
     assert result.violation is None
 
 
 @pytest.mark.long
 def test_snapshot_right_after_a_restore_from_backup_violates_no_invariant():
-    result = simulate_parts(PartsRun(940022, ("away", "reload", "thresholds")))
+    result = simulate_store(ServiceRun(940022, ("away", "reload", "thresholds")))
     assert result.violation is None
     assert "restores" in result.counts
 
 
 @pytest.mark.long
 def test_a_key_expires_in_time_after_all_members_have_restarted_on_a_slow_network():
-    assert simulate_parts(PartsRun(940035, ("away", "reload", "thresholds"))).violation is None
+    assert simulate_store(ServiceRun(940035, ("away", "reload", "thresholds"))).violation is None
 
 
 def test_quorum_outage_does_not_lengthen_a_starting_nodes_wait_for_peers_to_update_key_expiry_time():
@@ -560,11 +560,11 @@ def test_quorum_outage_does_not_lengthen_a_starting_nodes_wait_for_peers_to_upda
 @pytest.mark.slow
 def test_disabling_an_unknown_fault_raises_value_error():
     with pytest.raises(ValueError, match="got rain"):
-        PartsRun(1, ("crash", "rain")).options()
+        ServiceRun(1, ("crash", "rain")).options()
 
 
 @pytest.mark.long
 def test_forwarding_client_has_time_to_read_a_watch_in_small_pages():
-    one = PartsRun(839)
+    one = ServiceRun(839)
     assert {"forward", "thresholds"} <= set(one.options().faults)
-    assert simulate_parts(one).violation is None
+    assert simulate_store(one).violation is None

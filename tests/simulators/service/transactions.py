@@ -24,7 +24,7 @@ from pyraft.service import (
     Transaction,
     VersionError,
 )
-from pyraft.service.api import AsyncParts
+from pyraft.service.api import AsyncStore
 from rafttest.virtual.machine import VirtualMachine
 from tests.simulators.service.cluster import SimulatedCluster
 from tests.simulators.service.invariants import TABLES, Checker, running_process, virtual_loop
@@ -116,7 +116,7 @@ class Transactions:
         cluster.before_restore, cluster.after_restore = self._ledger.catch_up, self._ledger.restore
         workload.others.append(self._use)
 
-    async def _use(self, caller: AsyncParts) -> None:
+    async def _use(self, caller: AsyncStore) -> None:
         """Run random transactions on a node or client until the faults end."""
         bodies = (self._move, self._move, self._skew, self._book, self._book, self._audit, self._decline, None)
         while True:
@@ -138,7 +138,7 @@ class Transactions:
                 else:
                     self._checker.report("P9", f"{type(error).__name__}: {error}")
 
-    async def _transact(self, caller: AsyncParts, body: _Body, name: str = "") -> None:
+    async def _transact(self, caller: AsyncStore, body: _Body, name: str = "") -> None:
         ledger, runs = self._ledger, count()
         call = ledger.begin_call(f"call {next(self._calls)}, {name or body.__name__.lstrip('_')}")
 
@@ -213,7 +213,7 @@ class Transactions:
         if self._random.random() < 0.5:
             raise _DeclinedError
 
-    async def _use_lock(self, caller: AsyncParts) -> None:
+    async def _use_lock(self, caller: AsyncStore) -> None:
         """Write while holding a lock, or after releasing it, like a holder that has not noticed losing the lock."""
 
         async def write(held: Held, tx: _Recorder) -> None:
@@ -260,7 +260,7 @@ class Transactions:
                     await has_written.wait()
             tx.set(_HOT)
 
-        async def disturb(client: AsyncParts) -> None:
+        async def disturb(client: AsyncStore) -> None:
             while await has_read.wait():
                 has_read.clear()
                 await self._transact(client, quick)
@@ -276,7 +276,7 @@ class Transactions:
         if not rival.cancel():
             rival.result()
 
-    def _start_client(self, machine: int, work: Callable[[AsyncParts], Awaitable[None]]) -> asyncio.Task[None]:
+    def _start_client(self, machine: int, work: Callable[[AsyncStore], Awaitable[None]]) -> asyncio.Task[None]:
         async def run() -> None:
             async with self._cluster.client(self._workload.services[2], seconds=60.0) as client:
                 await work(client)

@@ -27,7 +27,7 @@ from pyraft.service import (
     command,
     migration,
 )
-from pyraft.service.api import AsyncParts
+from pyraft.service.api import AsyncStore
 from tests.simulators.service.deadlines import Deadlines
 from tests.simulators.service.invariants import Checker, Watched, running_process
 from tests.simulators.service.options import Options
@@ -81,7 +81,7 @@ class Workload:
         """The machines whose lock holders keep their locks until they are interrupted."""
         self.leaving: set[int] = set()
         """The IDs of the nodes whose removal was requested."""
-        self.others: list[Callable[[AsyncParts], Awaitable[None]]] = []
+        self.others: list[Callable[[AsyncStore], Awaitable[None]]] = []
         """Additional coroutine functions that each node and client runs when it starts."""
         self._checker = checker
         self._random = random
@@ -117,12 +117,12 @@ class Workload:
 
         return service
 
-    async def use(self, client: AsyncParts) -> None:
+    async def use(self, client: AsyncStore) -> None:
         """Run a client's workload forever."""
         await self._repeat(client, self._lock, self._write, self._watch, self._take_turn)
 
-    async def _repeat(self, caller: AsyncParts, *actions: Callable[[AsyncParts], Awaitable[None]]) -> None:
-        async def repeat(action: Callable[[AsyncParts], Awaitable[None]]) -> None:
+    async def _repeat(self, caller: AsyncStore, *actions: Callable[[AsyncStore], Awaitable[None]]) -> None:
+        async def repeat(action: Callable[[AsyncStore], Awaitable[None]]) -> None:
             while True:
                 await asyncio.sleep(self._options.pace * self._random.expovariate(0.3 if self.is_calm else 2.0))
                 try:
@@ -138,7 +138,7 @@ class Workload:
 
         await asyncio.gather(*map(repeat, actions), *(other(caller) for other in self.others))
 
-    async def _lock(self, caller: AsyncParts) -> None:
+    async def _lock(self, caller: AsyncStore) -> None:
         name, timeout = self._random.choice("aab"), self._random.choice((None, None, 0, 0.5))
         async with caller.lock(name, ttl=self._ttl, timeout=timeout) as held:
             self._checker.hold(held)
@@ -146,7 +146,7 @@ class Workload:
                 self._checker.note("slow", "locks held at a high latency")
             await self._stay(held)
 
-    async def _take_turn(self, caller: AsyncParts) -> None:
+    async def _take_turn(self, caller: AsyncStore) -> None:
         async with caller.turn("tidy", every=self._every, ttl=self._ttl) as turn:
             self._checker.note("tidy", "turns of clients")
             self._checker.take(turn, self._every)
@@ -162,7 +162,7 @@ class Workload:
             if late == _MAX_LOOKS:
                 self._checker.report("P7", f"the holder of {held} goes on; is held: {held.is_held}, leads: {may_run()}")
 
-    async def _write(self, caller: AsyncParts) -> None:
+    async def _write(self, caller: AsyncStore) -> None:
         key, ttl = self._random.choice(_KEYS), self._random.choice((None, 0.05, 0.3, self._options.pace))
         revision = None
         if self._random.random() < 0.3:
@@ -174,7 +174,7 @@ class Workload:
         except ConflictError:
             self._checker.note(f"conflict {key}", "conflicts")
 
-    async def _write_heavily(self, node: AsyncParts) -> None:
+    async def _write_heavily(self, node: AsyncStore) -> None:
         """Write a key with a long lease, then many with short ones, without waiting for each answer."""
         if self.is_calm:
             return
@@ -190,7 +190,7 @@ class Workload:
                 await asyncio.sleep(options.pace * options.nodes / _HEAVY_PER_SECOND)
                 writes.create_task(write(f"short/{machine}/{number % 3}", options.pace))
 
-    async def _set(self, caller: AsyncParts, key: str, ttl: float | None, if_revision: int | None = None) -> None:
+    async def _set(self, caller: AsyncStore, key: str, ttl: float | None, if_revision: int | None = None) -> None:
         if not self.is_calm:
             value = self._checker.value(ttl)
             write = Change(key, value, await caller.kv.set(key, value, ttl=ttl, if_revision=if_revision))
@@ -198,7 +198,7 @@ class Workload:
             if ttl is not None:
                 self._deadlines.note_key(write, ttl)
 
-    async def _watch(self, caller: AsyncParts) -> None:
+    async def _watch(self, caller: AsyncStore) -> None:
         watched = self._checker.begin_watch(self._random.choice(("", "", "a/")), self._random.randrange(50))
         try:
             await self._follow(caller, watched)
@@ -207,7 +207,7 @@ class Workload:
         finally:
             watched.is_open = False
 
-    async def _follow(self, caller: AsyncParts, watched: Watched) -> None:
+    async def _follow(self, caller: AsyncStore, watched: Watched) -> None:
         watch = caller.kv.watch(watched.prefix, after=watched.after)
         while True:
             try:
@@ -215,7 +215,7 @@ class Workload:
             except NotServedError:  # retry with the same watch
                 await asyncio.sleep(self._look)
 
-    async def _count(self, state: type[Sum], node: AsyncParts) -> None:
+    async def _count(self, state: type[Sum], node: AsyncStore) -> None:
         assert isinstance(node, Node)
         number = self._random.randrange(100)
         if state is Sum or number % 2:

@@ -14,9 +14,9 @@ from random import Random
 from typing import Final
 
 from pyraft.service import HistoryLostError, Service, Table, Transaction, UnknownFieldsError, copy_of
-from pyraft.service.api import AsyncParts
+from pyraft.service.api import AsyncStore
 from pyraft.service.store import key_queries
-from pyraft.service.store.state import PartsState
+from pyraft.service.store.state import StoreState
 from rafttest.service.cluster import Cluster, start_cluster
 from tests.simulators.service.invariants import Checker
 
@@ -62,7 +62,7 @@ class _ConflictingRun:
         self._checker = checker
         self._random = random
         self._cluster = cluster
-        callers: list[AsyncParts] = [cluster.client(), cluster.client(), *(node.node for node in cluster)]
+        callers: list[AsyncStore] = [cluster.client(), cluster.client(), *(node.node for node in cluster)]
         self._caller, self._rival = random.sample(callers, 2)
         self._numbers = count(1)
         self._stored: dict[str, int] = {}
@@ -174,7 +174,7 @@ class _ConflictingRun:
         batches = table.watch(after=reached).batches()
         for _ in range(_ROUNDS):
             commits = await self._write_a_burst()
-            is_forgotten = any(node.state(PartsState).keys.history.oldest > reached + 1 for node in self._cluster)
+            is_forgotten = any(node.state(StoreState).keys.history.oldest > reached + 1 for node in self._cluster)
             try:
                 while commits:
                     async with asyncio.timeout(_WATCH_TIMEOUT_SECONDS):
