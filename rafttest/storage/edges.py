@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from pyraft import NO_LIMIT, CompactedError, Storage, UnavailableError
-from rafttest.storage.laws import demand
+from rafttest.storage.invariants import demand
 
 
 def check_outside(storage: Storage) -> None:

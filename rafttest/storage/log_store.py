@@ -16,7 +16,7 @@ from pyraft.disk.interface import GroupRecord, LogStore, Record, Write
 from pyraft.util import native
 from raftpb import ConfState, Entry, EntryType, HardState, Snapshot, SnapshotMetadata
 from rafttest.storage import tour
-from rafttest.storage.laws import BrokenLawError, demand
+from rafttest.storage.invariants import BrokenLawError, demand
 from rafttest.storage.life import OpenStore, try_function
 from rafttest.storage.model import StoreState, read_log
 from rafttest.storage.moves import next_batch

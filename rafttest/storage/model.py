@@ -17,7 +17,7 @@ from types import MappingProxyType
 from pyraft import NO_LIMIT, Storage
 from pyraft.disk.interface import Admission, GroupRecord, LogStore, NodesRecord, Record, Write
 from raftpb import Entry, HardState, Snapshot
-from rafttest.storage.laws import BrokenLawError, demand
+from rafttest.storage.invariants import BrokenLawError, demand
 
 
 class RefusedRecordError(Exception):

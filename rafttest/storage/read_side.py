@@ -16,7 +16,7 @@ from raftpb import Entry
 from rafttest.storage import tour
 from rafttest.storage.as_log_store import for_storage, is_compaction
 from rafttest.storage.edges import check_outside
-from rafttest.storage.laws import BrokenLawError, demand
+from rafttest.storage.invariants import BrokenLawError, demand
 from rafttest.storage.life import try_function
 from rafttest.storage.model import GroupState, ReadyWrite
 from rafttest.storage.moves import next_write

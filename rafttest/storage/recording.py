@@ -26,7 +26,7 @@ from typing import Final
 from pyraft.disk.interface import GroupRecord, Record, Write
 from rafttest.storage.as_log_store import NO_IDENTITY
 from rafttest.storage.disk import ROOT, Cut, Disk, Tree, read_tree
-from rafttest.storage.laws import BrokenLawError
+from rafttest.storage.invariants import BrokenLawError
 from rafttest.storage.life import Life, Mark, module_path, to_line
 from rafttest.storage.promises import Promises
 

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from functools import partial
 
 from rafttest import streams
-from rafttest.storage import laws as storage
+from rafttest.storage import invariants as storage
 from tests.simulators.deployment import invariants as replicas
 from tests.simulators.invariants import core, hosts
 from tests.simulators.service import invariants as parts
