@@ -34,7 +34,7 @@ LOG_LAWS: Final = {
 }
 """The invariants that `check_log_store` and `check_crashes` test, by name."""
 
-CRASH_LAWS: Final = frozenset({"errors", "opening", "going on"})
+CRASH_INVARIANTS: Final = frozenset({"errors", "opening", "going on"})
 """The invariants in `LOG_LAWS` that only `check_crashes` can test."""
 
 
@@ -49,7 +49,7 @@ class BrokenLawError(AssertionError):
     __reduce__ = reduce_error
 
 
-def demand(law: str, holds: bool, problem: str) -> None:
-    """Raise BrokenLawError for the invariant `law` unless `holds` is true."""
+def demand(invariant: str, holds: bool, problem: str) -> None:
+    """Raise BrokenLawError for `invariant` unless `holds` is true."""
     if not holds:
-        raise BrokenLawError(law, problem)
+        raise BrokenLawError(invariant, problem)

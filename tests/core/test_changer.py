@@ -379,7 +379,7 @@ class ChangerMachine(RuleBasedStateMachine):
         assert self.tracker.config == self.model.config()
 
     @invariant()
-    def the_laws_hold(self) -> None:
+    def the_invariants_hold(self) -> None:
         config = self.tracker.config
         voters = set(config.voters) | set(config.voters_outgoing)
         assert config.voters

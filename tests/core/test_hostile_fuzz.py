@@ -181,7 +181,7 @@ def run(random: Random, term: int, index: int, last_term: int) -> list[Entry]:
     return entries
 
 
-def check_laws(before: CoreState, after: CoreState) -> None:
+def check_invariants(before: CoreState, after: CoreState) -> None:
     """What holds after any message."""
     last = after.log.unstable.base + len(after.log.unstable.entries) - 1
     assert after.log.applied <= after.log.applying <= after.log.committed <= last
@@ -206,7 +206,7 @@ def step_anything(node: Host, m: Message) -> None:
         assert node.raw.export_state() == before
     except StepError:
         assert without_counters(node.raw.export_state()) == without_counters(before)
-    check_laws(before, node.raw.export_state())
+    check_invariants(before, node.raw.export_state())
 
 
 def move(node: Host, random: Random) -> None:
@@ -225,7 +225,7 @@ def move(node: Host, random: Random) -> None:
         node.append()
     elif what in (7, 8):
         work(node)
-    check_laws(before, node.raw.export_state())
+    check_invariants(before, node.raw.export_state())
 
 
 def request_something(node: Host, random: Random) -> None:

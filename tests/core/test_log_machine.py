@@ -392,7 +392,7 @@ class LogMachine(RuleBasedStateMachine):
         assert log.last_term() == self.term_at(self.last())
 
     @invariant()
-    def keeps_its_laws(self) -> None:
+    def keeps_its_invariants(self) -> None:
         log = self.log
         assert (log.committed, log.applying, log.applied) == (self.committed, self.applying, self.applied)
         assert log.first_index() - 1 <= log.committed <= log.last_index()

@@ -38,7 +38,7 @@ def make(
 
 @st.composite
 def progresses(draw: st.DrawFn) -> Progress:
-    """Any Progress that obeys the laws of the module."""
+    """Any Progress that obeys the invariants of the module."""
     state = draw(st.sampled_from([PROBE, REPLICATE, SNAPSHOT]))
     match = draw(INDEXES)
     next_index = match + draw(st.integers(1, 6))

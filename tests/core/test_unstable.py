@@ -284,7 +284,7 @@ class UnstableMachine(RuleBasedStateMachine):
             assert unstable.term_or_unknown(index) == self.term_at(index)
 
     @invariant()
-    def keeps_its_laws(self) -> None:
+    def keeps_its_invariants(self) -> None:
         unstable = self.unstable
         bounds = (unstable.base, unstable.offset, unstable.offset_in_progress, unstable.last + 1)
         assert all(one <= other for one, other in pairwise(bounds))

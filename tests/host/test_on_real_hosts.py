@@ -114,7 +114,7 @@ def lose_a_write(steps, undo):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("fault", "law"),
+    ("fault", "invariant"),
     [
         (leave_a_task, "H18: .*tasks are left"),
         (leave_a_thread, "H18: .*Thread"),
@@ -124,8 +124,8 @@ def lose_a_write(steps, undo):
         (lose_a_write, "H[13]: "),
     ],
 )
-def test_harness_detects_planted_leaks_use_after_close_and_lost_writes(fault, law, monkeypatch):
-    if "socket" in law or "file" in law:
+def test_harness_detects_planted_leaks_use_after_close_and_lost_writes(fault, invariant, monkeypatch):
+    if "socket" in invariant or "file" in invariant:
         if not cluster.open_files():
             pytest.skip("this system does not list open files")
     monkeypatch.setattr(cluster, "LEAVING_SECONDS", 0.1)
@@ -140,4 +140,4 @@ def test_harness_detects_planted_leaks_use_after_close_and_lost_writes(fault, la
     for step in undo:
         step()
     shutil.rmtree(steps.cluster.directory)
-    assert any(re.match(law, broken) for broken in steps.cluster.broken), raised.value
+    assert any(re.match(invariant, broken) for broken in steps.cluster.broken), raised.value

@@ -112,7 +112,7 @@ def test_simulator_detects_a_storage_that_does_not_persist_the_vote(monkeypatch)
         save(log, SimpleNamespace(snapshot=ready.snapshot, entries=ready.entries, hard_state=state))
 
     monkeypatch.setattr(SqliteStorage, "save", save_without_vote)
-    assert first_violation("crash", founders=1).law == "reopening"
+    assert first_violation("crash", founders=1).invariant == "reopening"
 
 
 def test_simulator_detects_a_state_machine_that_skips_the_stored_snapshot_on_restart(monkeypatch):
@@ -124,13 +124,13 @@ def test_simulator_detects_a_state_machine_that_skips_the_stored_snapshot_on_res
 
     recover_rightly = programs.Durable._recover
     monkeypatch.setattr(programs.Durable, "_recover", recover)
-    assert first_violation("power", "blackout", "change", program="durable").law == "equal-states"
+    assert first_violation("power", "blackout", "change", program="durable").invariant == "equal-states"
 
 
 def test_simulator_detects_a_transport_that_drops_snapshots(monkeypatch):
     send = Transport.send
     monkeypatch.setattr(Transport, "send", lambda net, messages: send(net, [m for m in messages if not m.snapshot]))
-    assert first_violation("change").law == "catch-up"
+    assert first_violation("change").invariant == "catch-up"
 
 
 def test_simulator_detects_writes_acknowledged_before_they_commit(monkeypatch):
@@ -141,7 +141,7 @@ def test_simulator_detects_writes_acknowledged_before_they_commit(monkeypatch):
         program._world.checker.acknowledged.add(tag)
 
     monkeypatch.setattr(programs.Plain, "write", write_and_acknowledge)
-    assert first_violation("stale-leader").law == "acknowledged-writes"
+    assert first_violation("stale-leader").invariant == "acknowledged-writes"
 
 
 def test_checker_detects_a_forgotten_vote_a_double_vote_and_two_leaders_in_a_term():
@@ -164,7 +164,7 @@ def test_simulator_detects_non_linearizable_reads_from_local_state(monkeypatch):
         program.reads.answer([SimpleNamespace(context=program.reads.begin(tag))], program.state)
 
     monkeypatch.setattr(programs.Plain, "read", read_at_once)
-    assert first_violation("stale-leader").law == "linearizable-reads"
+    assert first_violation("stale-leader").invariant == "linearizable-reads"
 
 
 def test_checker_detects_a_read_that_is_staler_than_a_write_or_read_that_ended_before_it_began():
@@ -195,12 +195,12 @@ def test_simulator_detects_a_transport_that_drops_forwarded_reads(monkeypatch):
 @pytest.mark.parametrize("name", ["writes at a follower", "reads at a follower"])
 def test_simulator_detects_a_transport_that_truncates_large_message_batches(monkeypatch, name):
     change_messages(monkeypatch, lambda messages: messages[:99])
-    assert run(trial(name)).violation.law == "bursts"
+    assert run(trial(name)).violation.invariant == "bursts"
 
 
 def test_simulator_detects_a_transport_that_ignores_a_peers_new_address(monkeypatch):
     monkeypatch.setattr(programs.Plain, "add_peer", lambda *_: None)
-    assert run(trial("move", founders=1)).violation.law == "reaching"
+    assert run(trial("move", founders=1)).violation.invariant == "reaching"
 
 
 def test_simulator_detects_excess_traffic_from_a_leader_without_retry_backoff(monkeypatch):
@@ -231,9 +231,9 @@ def test_simulator_detects_excess_disk_use_by_a_storage_that_duplicates_entries(
             file.writelines(2 * entry.data for entry in ready.entries)
 
     monkeypatch.setattr(SqliteStorage, "save", save_with_copies)
-    assert run(trial("writes at the leader")).violation.law == "stored-bytes"
+    assert run(trial("writes at the leader")).violation.invariant == "stored-bytes"
 
 
 def test_simulator_reports_a_replay_violation_for_an_unrecorded_proposal(monkeypatch):
     monkeypatch.setattr(RecordingNode, "propose", lambda node, data: node.raw.propose(data))
-    assert run(trial(None, recorded=(1,))).violation.law == "replay"
+    assert run(trial(None, recorded=(1,))).violation.invariant == "replay"

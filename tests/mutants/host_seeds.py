@@ -1,4 +1,4 @@
-"""`python -m tests.mutants.host_seeds`: run seeds of `sim-host` from 1 on, and print the first that breaks a law.
+"""`python -m tests.mutants.host_seeds`: run seeds of `sim-host` from 1 on, and print the first with a violation.
 
 A seed's schedule changes with each change of the host, so a row's `host_seeds` may stop finding its bug. This is then
 the next killer. Run it in a copy from `--plant` to find a new seed for the row. Exit code 1 if a seed failed.

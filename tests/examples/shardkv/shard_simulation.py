@@ -5,7 +5,7 @@ operators are under way until the seed delivers them: late, twice, or after thei
 each request to whatever group the seed says. All effects have an order, so a plain dict knows what each reply has to
 be.
 
-Laws, checked at each delivery: every reply is what the dict says, and a repeated request gets the first one (sessions);
+Invariants at each delivery: every reply is what the dict says, and a repeated request gets the first one (sessions);
 a slot runs in one group at most; it runs at its owner unless it is moving; versions never fall. At the end, once faults
 have stopped: all moves end; each slot is where the map says, with what the dict has, and nowhere else; late copies of
 everything that was ever sent change nothing.
@@ -37,7 +37,7 @@ REFUSALS = {Code.MOVED, Code.MIGRATING, Code.IMPORTING, Code.NOT_HERE}
 
 
 class ViolationError(AssertionError):
-    """A law does not hold."""
+    """An invariant does not hold."""
 
 
 class LostError(Exception):

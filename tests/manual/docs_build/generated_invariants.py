@@ -14,22 +14,26 @@ from tests.simulators.service import invariants as parts
 from tests.simulators.slow import run as slow
 
 
-def _list(laws: Mapping[str, str]) -> str:
-    lines = [f"- **{name}**: {' '.join(text.split())}" for name, text in laws.items()]
+def _list(invariants: Mapping[str, str]) -> str:
+    lines = [f"- **{name}**: {' '.join(text.split())}" for name, text in invariants.items()]
     return "\n".join(textwrap.fill(line, 120, subsequent_indent="  ", break_on_hyphens=False) for line in lines)
 
 
-_LAWS: dict[str, Mapping[str, str]] = {
-    "core": core.LAWS,
-    "hosts": hosts.LAWS,
-    "slow": slow.LAWS,
-    "parts": {name: text for name, text in parts.LAWS.items() if name not in {*parts.FAILING_LAWS, *parts.REPORT_LAWS}},
-    "failing": parts.FAILING_LAWS,
-    "reports": parts.REPORT_LAWS,
-    "replicas": replicas.LAWS,
+_INVARIANTS: dict[str, Mapping[str, str]] = {
+    "core": core.INVARIANTS,
+    "hosts": hosts.INVARIANTS,
+    "slow": slow.INVARIANTS,
+    "parts": {
+        name: text
+        for name, text in parts.INVARIANTS.items()
+        if name not in {*parts.FAILING_INVARIANTS, *parts.REPORT_INVARIANTS}
+    },
+    "failing": parts.FAILING_INVARIANTS,
+    "reports": parts.REPORT_INVARIANTS,
+    "replicas": replicas.INVARIANTS,
     "storages": storage.READ_LAWS,
     "log-stores": storage.LOG_LAWS,
     "streams": {name: str(check.__doc__) for name, check in streams.CHECKS.items()},
 }
 
-BLOCKS = {name: partial(_list, laws) for name, laws in _LAWS.items()}
+BLOCKS = {name: partial(_list, invariants) for name, invariants in _INVARIANTS.items()}

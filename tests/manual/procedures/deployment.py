@@ -270,7 +270,7 @@ class Deployment:
                 return leader
 
     async def check(self, name, required, may_change=False):
-        """The law: all members have one history, and it has the `required` writes, each where it was acknowledged.
+        """Invariant: all members have one history, and it has the `required` writes, each where it was acknowledged.
 
         Every node that has the group is offered a write first. Whichever acknowledges one must be of that history.
         `may_change`: a change may wait for ever, for a node that is lost.

@@ -1,6 +1,6 @@
 """The procedures of docs/operating.md, each from a drawn state and with a drawn interruption.
 
-The law: a restore has all that was acknowledged before its backup began, and every other procedure all acknowledged
+Invariant: a restore has all that was acknowledged before its backup began, and every other procedure all acknowledged
 writes that a survivor had; no group has two histories; a refusal changes no stored record.
 
 To run many seeds: python tests/manual/procedures/procedures.py --minutes 10 [--first SEED] [PROCEDURE ...]

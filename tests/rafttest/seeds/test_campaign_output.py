@@ -33,7 +33,7 @@ def fail(*arguments, text="made up", shrunk_events=1):
     simulator = Simulator(
         command="sim",
         simulate=simulate,
-        shrink=lambda one, law: one.leave_out(["crash"]),
+        shrink=lambda one, invariant: one.leave_out(["crash"]),
         explain=lambda one, result: f"page of {result.events} events: {text}",
         coverage_points={},
         shown=(),

@@ -62,7 +62,7 @@ def simulate(one, keeps_all):
     return SimpleNamespace(options="", events=1, trace_hash="", counts={}, violation=violation, last_events=())
 
 
-def shrink(one, law):
+def shrink(one, invariant):
     simulate(Run(0, one.folder, "uses up the time"), False)
 
 

@@ -10,14 +10,14 @@ from rafttest.storage import BrokenLawError, CrashError, check_crashes, check_lo
 LEAST = settings(
     max_examples=1, stateful_step_count=1, phases=[Phase.generate], derandomize=True, database=None, deadline=None
 )
-LAWS_OF_VALUES = {"entries", "terms", "snapshot", "snapshots", "initial state", "hard state", "groups", "nodes"}
+INVARIANTS_OF_VALUES = {"entries", "terms", "snapshot", "snapshots", "initial state", "hard state", "groups", "nodes"}
 
 
 @pytest.mark.parametrize("name", lossy.LOSSES)
 def test_check_storage_rejects_a_storage_that_alters_a_stored_value(name):
     with pytest.raises(BrokenLawError) as caught:
         check_storage(lambda: lossy.LossyMemory(lossy.LOSSES[name]), LEAST)
-    assert caught.value.law in LAWS_OF_VALUES
+    assert caught.value.law in INVARIANTS_OF_VALUES
     assert len(str(caught.value)) < 2000
 
 
@@ -32,7 +32,7 @@ def test_check_log_store_rejects_a_store_that_alters_a_value_on_disk(name):
     with pytest.raises(BrokenLawError) as caught:
         check_log_store(getattr(lossy.logs, name), LEAST)
     # The example checks what it reads, so it refuses to open with some of these values.
-    assert caught.value.law in {*LAWS_OF_VALUES, "opening"}
+    assert caught.value.law in {*INVARIANTS_OF_VALUES, "opening"}
 
 
 @pytest.mark.slow

@@ -171,7 +171,7 @@ WRONG_IN_ORDER: dict[type[OneFileLog], str] = {
     OpensOnce: "opening",
     StumblesOverNonsense: "refusals",
 }
-"""Those that show it without a power failure, with the law that each breaks."""
+"""Those that show it without a power failure, with the invariant that each breaks."""
 
 WRONG_IN_CRASHES: dict[type[OneFileLog], str] = {
     NamesNotSynced: "identity",

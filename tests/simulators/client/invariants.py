@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-LAWS: Final = {
+INVARIANTS: Final = {
     "C1": "No write is applied twice, or after its refusal. An acknowledged one is applied at its revision.",
     "C2": "No write is applied after one that its client began when it had ended.",
     "C3": "While a lease or a lock is held, the store has its lease. Tokens of locks that nobody broke never fall.",

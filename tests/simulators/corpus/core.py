@@ -30,11 +30,11 @@ _BEFORE_COMMIT_IN_VOTES: Final = (
         "a copy of a forwarded MsgReadIndex came back to the node that had asked, which led by then and answered again",
     ),
     Case(Run(1194, ("batch_append",)), "S16", "the same, after a restart of the node that had asked"),
-    Case(Run(267), "S11", "the law asked a configuration that a received snapshot had replaced"),
+    Case(Run(267), "S11", "the invariant asked a configuration that a received snapshot had replaced"),
     Case(
         Run(1154, ("promise_lease",)),
         "L9",
-        "the law began to watch while the first entry of a new leader was under way",
+        "the invariant began to watch while the first entry of a new leader was under way",
     ),
     Case(Run(4222), "L9", "the same, with asynchronous writes"),
     Case(
@@ -63,7 +63,7 @@ _BEFORE_COMMIT_IN_VOTES: Final = (
     Case(
         Run(543),
         "L9",
-        "the law began to watch while the first entry of a new leader was not on its own disk yet",
+        "the invariant began to watch while the first entry of a new leader was not on its own disk yet",
     ),
     Case(
         Run(710004950),

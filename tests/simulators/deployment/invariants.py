@@ -7,7 +7,7 @@ from typing import Final
 
 from rafttest.host_sim.checker.reloads import reload_points
 
-LAWS: Final = {
+INVARIANTS: Final = {
     "T1": "A second cluster is never bootstrapped while a listed replica has data, or while the operator follows the "
     "manual.",
     "T2": "Every answer reflects all writes that were acknowledged earlier. A restored cluster has all writes that "

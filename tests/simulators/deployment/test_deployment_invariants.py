@@ -16,7 +16,7 @@ from pyraft.service.server import token_floor
 from pyraft.service.server.node import Node
 from pyraft.service.statemachine.machine import Machine
 from tests.simulators.deployment.__main__ import main
-from tests.simulators.deployment.invariants import LAWS
+from tests.simulators.deployment.invariants import INVARIANTS
 from tests.simulators.deployment.options import FAULTS
 from tests.simulators.deployment.run import ReplicasRun, simulate
 
@@ -180,16 +180,18 @@ BUGS = [
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("law", "plant", "first"), BUGS, ids=[plant.__name__ for _, plant, _ in BUGS])
-def test_simulator_detects_each_planted_deployment_bug_and_names_the_broken_invariant(law, plant, first, monkeypatch):
+@pytest.mark.parametrize(("invariant", "plant", "first"), BUGS, ids=[plant.__name__ for _, plant, _ in BUGS])
+def test_simulator_detects_each_planted_deployment_bug_and_names_the_broken_invariant(
+    invariant, plant, first, monkeypatch
+):
     plant(monkeypatch)
     # Try up to 60 seeds, because changes to the code can shift which seed exposes a planted bug.
     runs = (ReplicasRun(seed, first.without, first.until) for seed in range(first.seed, first.seed + 60))
-    assert any((found := simulate(one).violation) and found.law == law for one in runs)
+    assert any((found := simulate(one).violation) and found.invariant == invariant for one in runs)
 
 
 def test_every_deployment_invariant_has_a_test_that_plants_a_bug_to_break_it():
-    assert {law for law, _, _ in BUGS} == set(LAWS)
+    assert {invariant for invariant, _, _ in BUGS} == set(INVARIANTS)
 
 
 @pytest.mark.slow

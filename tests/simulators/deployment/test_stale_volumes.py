@@ -74,7 +74,7 @@ def test_checker_allows_a_bootstrap_node_to_serve_as_sole_voter_from_a_known_sta
 @pytest.mark.slow
 def test_checker_reports_a_bootstrap_node_serving_as_sole_voter_if_not_told_that_its_disk_is_stale():
     checker, _ = run(first_write_after_a_restart(mounts_copy=True, judge_knows=False))
-    assert checker.violation.law == "T3"
+    assert checker.violation.invariant == "T3"
 
 
 @pytest.mark.slow

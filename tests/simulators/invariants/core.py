@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-LAWS: Final[Mapping[str, str]] = {
+INVARIANTS: Final[Mapping[str, str]] = {
     "S1": "A term has at most one leader, and only this node sends messages as its leader.",
     "S2": "A node votes for at most one candidate in a term, even if it crashes in between.",
     "S3": "A node sends a vote, a vote request or an acknowledgement only after the state behind it is on disk.",

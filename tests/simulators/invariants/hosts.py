@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-LAWS: Final[Mapping[str, str]] = {
+INVARIANTS: Final[Mapping[str, str]] = {
     "S1": "A term has at most one leader.",
     "S6": "If two logs have an entry with the same index and term, they are identical up to and including that entry.",
     "S11": "Committed entries are not lost.",

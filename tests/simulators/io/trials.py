@@ -102,8 +102,8 @@ class Trials:
         last = self._cluster.disks[self._leader.id].saved.last_index
         return all(self._cluster.programs[id].state.index >= last for id in self._cluster.members())
 
-    async def _wait(self, is_done: Callable[[], bool], law: str, problem: str) -> None:
+    async def _wait(self, is_done: Callable[[], bool], invariant: str, problem: str) -> None:
         deadline = self._world.loop.now + _FINISH_SECONDS
         while not is_done():
-            demand(self._world.loop.now < deadline, law, f"{problem} in {_FINISH_SECONDS:.0f} s without faults")
+            demand(self._world.loop.now < deadline, invariant, f"{problem} in {_FINISH_SECONDS:.0f} s without faults")
             await asyncio.sleep(0.1)

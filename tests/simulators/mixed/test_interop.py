@@ -228,7 +228,7 @@ def test_exception_in_a_pyraft_node_is_a_violation_that_names_the_event(monkeypa
     assert made.recent[-1].startswith("tick 2: ZeroDivisionError")
 
 
-# The laws, each with a history that breaks it
+# The invariants, each with a history that breaks it
 
 
 def checker() -> Checker:
@@ -354,7 +354,7 @@ def a_panic(made: Checker) -> None:
 
 
 @pytest.mark.parametrize(
-    ("law", "history"),
+    ("invariant", "history"),
     [
         ("one leader", two_leaders),
         ("log matching", logs_that_part),
@@ -382,11 +382,11 @@ def a_panic(made: Checker) -> None:
     ids=lambda value: value.__name__ if callable(value) else value,
 )
 def test_checker_rejects_each_unsafe_history_and_names_the_raft_invariant_that_it_breaks(
-    law: str, history: Callable[[Checker], None]
+    invariant: str, history: Callable[[Checker], None]
 ) -> None:
     with pytest.raises(ViolationError) as caught:
         history(checker())
-    assert caught.value.invariant == law
+    assert caught.value.invariant == invariant
 
 
 def test_checker_allows_an_old_leader_to_lack_entries_committed_in_a_later_term() -> None:

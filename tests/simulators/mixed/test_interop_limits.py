@@ -275,7 +275,7 @@ def test_restart_of_etcd_followers_during_a_lease_allows_a_stale_read(process: G
     votes_elsewhere(group)
     assert group.shown[2].role == LEADER
     assert group.shown[2].commit == 5
-    assert group.reads == [(1, 3, b"r")], "the answer of before the write: no law of reads holds"
+    assert group.reads == [(1, 3, b"r")], "the answer of before the write: no invariant of reads holds"
 
 
 # Numbers, and impossible changes

@@ -34,7 +34,7 @@ def main(arguments=None):
             failed.append(seed)
         seed += 1
     print(", ".join(f"{what}: {count}" for what, count in sorted(Steps.counts.items())))
-    print(f"laws were broken with the seeds {failed}" if failed else "no law was broken")
+    print(f"invariants were broken with the seeds {failed}" if failed else "no invariant was broken")
     return 1 if failed else 0
 
 

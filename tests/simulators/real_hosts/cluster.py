@@ -1,4 +1,4 @@
-"""The nodes together, while they run: drawn calls, and the laws at the end of a run."""
+"""The nodes together, while they run: drawn calls, and the invariants at the end of a run."""
 
 import asyncio
 import math
@@ -21,7 +21,7 @@ from .nodes import LOGS, LOOK_SECONDS, Node, open_files
 
 GROUP = "main"
 PATIENCE_SECONDS = 180.0
-"""For all that must happen. It is never waited for unless a law is broken, so it may be far more than enough."""
+"""For all that must happen. It is never waited for unless an invariant is broken, so it may be far more than enough."""
 LEAVING_SECONDS = 60.0
 """For threads that have no more work, and for sockets that were closed, to go."""
 _ELECTIONS = 5
@@ -104,9 +104,9 @@ class Cluster(World):
             self.note(f"retire {id}")
             self.nodes.pop(id).is_wanted = False
 
-    def report(self, law, detail, error=None):
-        self.note(f"BROKEN {law}")
-        self.broken.append(f"{law}: {detail}\n{''.join(traceback.format_exception(error)) if error else ''}")
+    def report(self, invariant, detail, error=None):
+        self.note(f"BROKEN {invariant}")
+        self.broken.append(f"{invariant}: {detail}\n{''.join(traceback.format_exception(error)) if error else ''}")
 
     def count(self, what, many=1):
         self.counts[what] += many
@@ -161,12 +161,12 @@ class Cluster(World):
         self.count("rows")
         await asyncio.wait([self._spawn(play(self, row, Choices.of(Random(seed))), self._calls)], timeout=seconds)
 
-    async def until(self, condition, law, describe, seconds=None):
-        """Wait for `condition`, unless a law is broken."""
+    async def until(self, condition, invariant, describe, seconds=None):
+        """Wait for `condition`, unless an invariant is broken."""
         deadline = time.monotonic() + (seconds or PATIENCE_SECONDS)
         while not (self.broken or condition()):
             if time.monotonic() > deadline:
-                self.report(law, describe())
+                self.report(invariant, describe())
             await asyncio.sleep(LOOK_SECONDS)
 
     async def settle(self):

@@ -2,8 +2,8 @@
 `python -m tests.simulators.real_hosts.share`.
 
 It runs `rafttest sim-host`, the simulators of the service and of deployments, and `tests.simulators.real_hosts` under
-coverage.py, and no other test. Statements that run at import do not count. The exit code is 1 if a law is broken, or if
-the share is below the target.
+coverage.py, and no other test. Statements that run at import do not count. The exit code is 1 if an invariant is
+broken, or if the share is below the target.
 """
 
 import argparse

@@ -12,7 +12,7 @@ from rafttest.virtual.loop import VirtualLoop
 from rafttest.virtual.process import PROCESS, Process
 from tests.simulators.service.checked_run import Trace
 
-FAILING_LAWS: Final[Mapping[str, str]] = {
+FAILING_INVARIANTS: Final[Mapping[str, str]] = {
     "P25": "A command is never skipped once it has been acknowledged or a query has shown its effect.",
     "P26": "A command that was reported as skipped has no effect. No reader sees even a part of its changes.",
     "P27": "Members keep the same state whether a command fails on one, some or all of them.",
@@ -21,7 +21,7 @@ FAILING_LAWS: Final[Mapping[str, str]] = {
 }
 """The invariants of a seed's second cluster, whose commands fail (`failing_commands`)."""
 
-REPORT_LAWS: Final[Mapping[str, str]] = {
+REPORT_INVARIANTS: Final[Mapping[str, str]] = {
     "P30": "A report commits if it conflicts only with other transactions and needs less than half of its timeout.",
     "P31": "A report blocks a writer for little longer than one attempt of the report takes, even if keys in its "
     "range expire.",
@@ -32,7 +32,7 @@ REPORT_LAWS: Final[Mapping[str, str]] = {
 }
 """The invariants of a seed's third cluster, where slow transactions run alongside writers (`long_transactions`)."""
 
-LAWS: Final[Mapping[str, str]] = {
+INVARIANTS: Final[Mapping[str, str]] = {
     "P1": "A lock has at most one holder at a time, where each holder judges expiry by its own clock.",
     "P2": "Each holder of a lock gets a higher fencing token than the previous holder, even after a restore.",
     "P3": "No key expires before its time, and no job runs more often than its period allows.",
@@ -65,8 +65,8 @@ LAWS: Final[Mapping[str, str]] = {
     "P22": "An acknowledged commit is in the log, and each later transaction sees it.",
     "P23": "A transaction that is fenced by a lock commits only while the lock is still held with the same token.",
     "P24": "Without faults, a slow transaction commits within 12 attempts, even if other clients keep writing its key.",
-    **FAILING_LAWS,
-    **REPORT_LAWS,
+    **FAILING_INVARIANTS,
+    **REPORT_INVARIANTS,
     "P34": "A program that writes a record keeps the fields that it does not know, even if a newer program writes them "
     "at the same time.",
     "P35": "The pages of a table that nobody changes contain each of its keys exactly once and in order.",

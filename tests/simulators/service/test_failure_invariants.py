@@ -63,16 +63,23 @@ BUGS = [
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("law", "plant", "suits"), BUGS, ids=[f"{law}-{plant.__name__}" for law, plant, _ in BUGS])
+@pytest.mark.parametrize(
+    ("invariant", "plant", "suits"), BUGS, ids=[f"{invariant}-{plant.__name__}" for invariant, plant, _ in BUGS]
+)
 @pytest.mark.extended
 def test_simulator_detects_each_planted_bug_in_handling_failed_commands_and_names_the_invariant(
-    law, plant, suits, monkeypatch
+    invariant, plant, suits, monkeypatch
 ):
     plant(monkeypatch)
-    report = Checker.report  # another law may see the bug sooner
-    monkeypatch.setattr(Checker, "report", lambda self, broken, detail: broken == law and report(self, broken, detail))
+    report = Checker.report  # another invariant may see the bug sooner
+    monkeypatch.setattr(
+        Checker, "report", lambda self, broken, detail: broken == invariant and report(self, broken, detail)
+    )
     runs = islice((one for one in map(ServiceRun, count(1)) if suits(one.options())), 60)
-    assert any(found is not None and found.law == law for found in (simulate_failing(one).violation for one in runs))
+    assert any(
+        found is not None and found.invariant == invariant
+        for found in (simulate_failing(one).violation for one in runs)
+    )
 
 
 @pytest.mark.slow

@@ -26,7 +26,7 @@ from pyraft.service.store.watch_feeds import Feeds
 from pyraft.service.tables import contention
 from pyraft.service.tables.attempt import Attempt, HotName
 from tests.simulators.service import test_failure_invariants
-from tests.simulators.service.invariants import LAWS, Checker
+from tests.simulators.service.invariants import INVARIANTS, Checker
 from tests.simulators.service.run import ServiceRun, simulate, simulate_reports, simulate_rivals, simulate_store
 
 
@@ -347,7 +347,7 @@ BUGS = [
     ("P23", fence_trusts_the_clock_of_the_holder, contends),
     ("P24", hot_key_is_never_locked, lambda options: is_timed(options) and options.latency <= 0.05),
 ]
-"""A law, a bug that breaks it, and the seeds in which that shows soonest."""
+"""An invariant, a bug that breaks it, and the seeds in which that shows soonest."""
 
 
 def report_never_locks(patch):
@@ -396,13 +396,13 @@ REPORT_BUGS = [
 
 @pytest.mark.long
 @pytest.mark.extended
-@pytest.mark.parametrize(("law", "plant"), REPORT_BUGS)
+@pytest.mark.parametrize(("invariant", "plant"), REPORT_BUGS)
 def test_simulation_of_slow_transactions_detects_each_planted_bug_and_names_the_broken_invariant(
-    law, plant, monkeypatch
+    invariant, plant, monkeypatch
 ):
     plant(monkeypatch)
     violations = (simulate_reports(ServiceRun(seed)).violation for seed in range(1, 30))
-    assert any(found is not None and found.law == law for found in violations)
+    assert any(found is not None and found.invariant == invariant for found in violations)
 
 
 def key_after_a_page_is_not_judged(patch):
@@ -443,11 +443,15 @@ RIVAL_BUGS = [
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("law", "plant"), RIVAL_BUGS)
-def test_simulation_of_racing_writers_detects_each_planted_bug_and_names_the_broken_invariant(law, plant, monkeypatch):
+@pytest.mark.parametrize(("invariant", "plant"), RIVAL_BUGS)
+def test_simulation_of_racing_writers_detects_each_planted_bug_and_names_the_broken_invariant(
+    invariant, plant, monkeypatch
+):
     plant(monkeypatch)
     runs = islice((one for one in map(ServiceRun, count(1)) if has(one.options(), "thresholds")), 30)
-    assert any(found is not None and found.law == law for found in (simulate_rivals(one).violation for one in runs))
+    assert any(
+        found is not None and found.invariant == invariant for found in (simulate_rivals(one).violation for one in runs)
+    )
 
 
 POINTS_OF_SNAPSHOTS_AND_LEASES = {
@@ -489,18 +493,28 @@ def test_runs_with_small_size_limits_hit_snapshot_lease_paging_and_watch_edge_ca
 
 
 def test_every_service_invariant_has_a_test_that_plants_a_bug_to_break_it():
-    assert {law for law, *_ in (*BUGS, *REPORT_BUGS, *RIVAL_BUGS, *test_failure_invariants.BUGS)} == LAWS.keys()
+    assert {
+        invariant for invariant, *_ in (*BUGS, *REPORT_BUGS, *RIVAL_BUGS, *test_failure_invariants.BUGS)
+    } == INVARIANTS.keys()
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("law", "plant", "suits"), BUGS, ids=[f"{law}-{plant.__name__}" for law, plant, _ in BUGS])
+@pytest.mark.parametrize(
+    ("invariant", "plant", "suits"), BUGS, ids=[f"{invariant}-{plant.__name__}" for invariant, plant, _ in BUGS]
+)
 @pytest.mark.extended
-def test_simulator_detects_each_planted_service_bug_and_names_the_broken_invariant(law, plant, suits, monkeypatch):
+def test_simulator_detects_each_planted_service_bug_and_names_the_broken_invariant(
+    invariant, plant, suits, monkeypatch
+):
     plant(monkeypatch)
-    report = Checker.report  # another law may see the bug sooner
-    monkeypatch.setattr(Checker, "report", lambda self, broken, detail: broken == law and report(self, broken, detail))
+    report = Checker.report  # another invariant may see the bug sooner
+    monkeypatch.setattr(
+        Checker, "report", lambda self, broken, detail: broken == invariant and report(self, broken, detail)
+    )
     runs = islice((one for one in map(ServiceRun, count(1)) if suits(one.options())), 40)
-    assert any(found is not None and found.law == law for found in (simulate_store(one).violation for one in runs))
+    assert any(
+        found is not None and found.invariant == invariant for found in (simulate_store(one).violation for one in runs)
+    )
 
 
 @pytest.mark.long

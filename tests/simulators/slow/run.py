@@ -35,7 +35,7 @@ from tests.simulators.slow.plan import Plan
 
 T = TypeVar("T")
 
-LAWS: Final = {
+INVARIANTS: Final = {
     "H20": "After a group has answered its first request, it starts at most five more terms.",
     "H21": "On average, retries put at most three copies of a request into the log, plus one for each new term.",
     "H22": "Writes and reads complete on every member, and through a `Client`, if the caller waits long enough.",

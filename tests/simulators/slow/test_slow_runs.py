@@ -51,7 +51,7 @@ def test_slow_disks_links_or_state_machines_cause_no_needless_elections_or_dupli
 @pytest.mark.slow
 def test_simulator_detects_retries_that_flood_the_log_with_duplicates(monkeypatch) -> None:
     monkeypatch.setattr(retries.Retries, "on_ticks", lambda self, *_: self._send_again())
-    assert run_plan(SLOW_DISKS).violation.law == "H21"
+    assert run_plan(SLOW_DISKS).violation.invariant == "H21"
 
 
 @pytest.mark.long
@@ -62,14 +62,14 @@ def test_simulator_detects_endless_leadership_transfers_on_slow_disks(monkeypatc
             replica.node.transfer_leader(replica.id % 3 + 1)
 
     monkeypatch.setattr(transfers.Transfers, "on_ticks", give_way)
-    assert run_plan(Plan(sync_seconds=dict.fromkeys(ALL, 0.7), rounds=8)).violation.law == "H20"
+    assert run_plan(Plan(sync_seconds=dict.fromkeys(ALL, 0.7), rounds=8)).violation.invariant == "H20"
 
 
 @pytest.mark.long
 def test_simulator_detects_an_election_that_never_ends_on_slow_disks(monkeypatch) -> None:
     monkeypatch.setattr(election_clock.ElectionClock, "pass_on", lambda self, ticks, _: ticks)
     monkeypatch.setattr(run, "_WAIT_SECONDS", 60.0)
-    assert run_plan(Plan(sync_seconds=dict.fromkeys(ALL, 2.5), is_slow_from_start=True)).violation.law == "H22"
+    assert run_plan(Plan(sync_seconds=dict.fromkeys(ALL, 2.5), is_slow_from_start=True)).violation.invariant == "H22"
 
 
 @pytest.mark.slow

@@ -1,4 +1,4 @@
-"""Borders of laws: pairs of histories, the last that a law allows and the first that it does not."""
+"""Borders of invariants: pairs of histories, the last that an invariant allows and the first that it does not."""
 
 from __future__ import annotations
 
@@ -11,24 +11,24 @@ from raftpb.message import ConfState, HardState, Snapshot, SnapshotMetadata
 THREE = ConfState((1, 2, 3))
 History = Callable[[MadeHistory], object]
 BORDERS: dict[str, tuple[str, History, History]] = {}
-"""By a name: the law, what it still allows, what is one step beyond."""
+"""By a name: the invariant, what it still allows, what is one step beyond."""
 
 
-def border(law: str, beyond: History) -> Callable[[History], History]:
-    """The decorated history is allowed; `beyond` breaks `law`."""
+def border(invariant: str, beyond: History) -> Callable[[History], History]:
+    """The decorated history is allowed; `beyond` breaks `invariant`."""
 
     def note(allowed: History) -> History:
-        name = f"{law}-{allowed.__name__.removeprefix('_')}"
+        name = f"{invariant}-{allowed.__name__.removeprefix('_')}"
         assert name not in BORDERS
-        BORDERS[name] = (law, allowed, beyond)
+        BORDERS[name] = (invariant, allowed, beyond)
         return allowed
 
     return note
 
 
-def of_views(law: str, name: str, allowed: Callable[[], object], beyond: Callable[[], object]) -> None:
-    """The same for laws that need no scenario."""
-    BORDERS[f"{law}-{name}"] = (law, lambda _: allowed(), lambda _: beyond())
+def of_views(invariant: str, name: str, allowed: Callable[[], object], beyond: Callable[[], object]) -> None:
+    """The same for invariants that need no scenario."""
+    BORDERS[f"{invariant}-{name}"] = (invariant, lambda _: allowed(), lambda _: beyond())
 
 
 def snapshot_at(made: MadeHistory, index: int, term: int, conf: ConfState = THREE) -> Snapshot:

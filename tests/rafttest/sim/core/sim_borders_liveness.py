@@ -99,9 +99,9 @@ def _a_second_transfer_has_a_time_of_its_own(s: MadeHistory) -> None:
     s.shows(1, LEADER, 2, hands_over_to=2)
 
 
-def _leaders(law: str, changes: int, allowed: int) -> Callable[[], object]:
+def _leaders(invariant: str, changes: int, allowed: int) -> Callable[[], object]:
     def see() -> None:
-        watch = Watch(law, HEALTHY, allowed)
+        watch = Watch(invariant, HEALTHY, allowed)
         for at in range(1, changes + 1):
             watch.see(cluster(leader=1 + at % 3, term=4 + at))
 

@@ -512,7 +512,7 @@ def _a_follower_of_a_later_term_may_have_lost_it(s: MadeHistory) -> None:
     _match_of_another(s, 3)
 
 
-# What a law must leave alone, beside what it must not
+# What an invariant must leave alone, beside what it must not
 
 
 def _believes_beyond_its_log(s: MadeHistory, match: int) -> None:

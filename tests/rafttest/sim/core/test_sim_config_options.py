@@ -21,7 +21,7 @@ from rafttest.sim.core.cluster.disk import WRITE, SimDisk, SimDiskError
 from rafttest.sim.core.draw import draw
 from rafttest.sim.core.options import KNOBS_OFF, LEASE_KNOBS_OFF, Options, config_of, invariants_off
 from rafttest.sim.core.run import run
-from tests.simulators.invariants.core import LAWS
+from tests.simulators.invariants.core import INVARIANTS
 
 SIM = Path(rafttest.sim.core.__path__[0])
 
@@ -35,7 +35,7 @@ NOT_DRAWN = {
     "applied": "the simulator's machine lives in memory and starts from its snapshot; tests/core/test_restore.py",
     "conf_state": "as `applied`",
     "guard_loop": "always on; `sim-host` runs the core without it",
-    "disable_conf_change_validation": "for tools: unchecked changes break the laws of membership; tests/traces has it",
+    "disable_conf_change_validation": "for tools: unchecked changes break membership invariants; tests/traces has it",
 }
 
 NOT_CALLED = {
@@ -93,7 +93,7 @@ def test_every_node_is_configured_to_honor_leases_in_seeds_with_lease_reads() ->
 
 @pytest.mark.parametrize("knob", [*KNOBS_OFF, *LEASE_KNOBS_OFF])
 def test_disabling_a_safety_option_waives_only_invariants_that_the_simulator_defines(knob: str) -> None:
-    assert set(invariants_off(replace(DRAWN[0], knob_off=knob))) <= LAWS.keys()
+    assert set(invariants_off(replace(DRAWN[0], knob_off=knob))) <= INVARIANTS.keys()
 
 
 def test_no_invariant_is_waived_when_all_safety_options_are_on() -> None:

@@ -168,4 +168,4 @@ def test_simulator_reports_an_unanswered_read_if_it_does_not_wait_for_a_late_msg
     monkeypatch.setattr(liveness_phase.LivenessPhase, "_end_old_transfers", lambda self: None)
     violation = run(1, options=quiet(), observer=LateInvitation(1120)).violation
     assert violation is not None
-    assert violation.law == "L6"
+    assert violation.invariant == "L6"

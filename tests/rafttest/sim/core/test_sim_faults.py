@@ -91,7 +91,7 @@ def test_simulator_detects_a_disabled_message_checksum(monkeypatch: pytest.Monke
     monkeypatch.setattr(frame, "crc32", lambda data: 0)
     result = run(1, options=quiet(ticks=100, has_wire=True, corrupt=0.3, intervals={"propose": 1}))
     assert result.violation is not None
-    assert result.violation.law in {"N11", "S24"}
+    assert result.violation.invariant in {"N11", "S24"}
 
 
 def test_misdirected_messages_are_refused() -> None:
@@ -305,7 +305,7 @@ def test_simulator_detects_an_ignored_sync_error(monkeypatch: pytest.MonkeyPatch
     options = quiet(ticks=200, intervals={"propose": 2, "sync_fails": 10, "crash": 20})
     result = run(1, options=options)
     assert result.violation is not None
-    assert result.violation.law in {"S3", "S6", "S11", "S13", "S25"}
+    assert result.violation.invariant in {"S3", "S6", "S11", "S13", "S25"}
 
 
 def test_simulator_detects_a_node_that_starts_from_a_corrupted_log(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -352,7 +352,7 @@ def amnesiac(has_lost_promises: bool, has_suspicion: bool) -> DiskLoss:
 
 
 @pytest.mark.parametrize(
-    ("has_lost", "has_suspicion", "law", "end"),
+    ("has_lost", "has_suspicion", "invariant", "end"),
     [
         (True, True, "S10", NOTICED),
         (True, True, "", NOTICED),
@@ -365,9 +365,9 @@ def amnesiac(has_lost_promises: bool, has_suspicion: bool) -> DiskLoss:
     ],
 )
 def test_wiped_disk_counts_as_noticed_if_suspected_else_as_harmless_unless_an_invariant_broke(
-    has_lost: bool, has_suspicion: bool, law: str, end: str
+    has_lost: bool, has_suspicion: bool, invariant: str, end: str
 ) -> None:
-    assert amnesiac(has_lost, has_suspicion).check_outcome(Violation(law, "") if law else None) == end
+    assert amnesiac(has_lost, has_suspicion).check_outcome(Violation(invariant, "") if invariant else None) == end
 
 
 @pytest.mark.slow
@@ -415,13 +415,15 @@ def test_simulator_restarts_a_running_node_after_fault_injection_only_if_its_dis
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    ("timeouts", "law"),
+    ("timeouts", "invariant"),
     [
         pytest.param(30, "", id="longer than other elections may take"),
         pytest.param(300, "L1", id="too long for this one too"),
     ],
 )
-def test_liveness_check_allows_a_longer_but_bounded_election_if_only_one_node_can_win(timeouts: int, law: str) -> None:
+def test_liveness_check_allows_a_longer_but_bounded_election_if_only_one_node_can_win(
+    timeouts: int, invariant: str
+) -> None:
     """Two voters without pre-vote need a leader, and only the one with the longer log can win. The other keeps
     campaigning, which raises the term and delays the election. The simulator's liveness check must pass if this lasts
     30 election timeouts, and fail if it lasts 300.
@@ -444,8 +446,8 @@ def test_liveness_check_allows_a_longer_but_bounded_election_if_only_one_node_ca
     raise_term()
     pass_ticks(sim, 2)
     phase = LivenessPhase(sim, workload)
-    if law:
-        with pytest.raises(Violation, match=law):
+    if invariant:
+        with pytest.raises(Violation, match=invariant):
             phase.run()
     else:
         phase.run()

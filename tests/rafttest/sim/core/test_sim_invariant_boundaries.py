@@ -33,12 +33,12 @@ from raftpb.message import ConfState, Message, Snapshot, SnapshotMetadata
 from rafttest.seeds.violation import Violation
 from rafttest.sim.core.checker import liveness, oracle
 from rafttest.sim.core.checker.liveness import Question, View, check_idle
-from tests.simulators.invariants.core import LAWS
+from tests.simulators.invariants.core import INVARIANTS
 
 FILLED_BY = (sim_borders_logs, sim_borders_members, sim_borders_liveness)
 """Modules that note their borders when they are imported."""
 
-BORDERED = {law for law, _, _ in BORDERS.values()}
+BORDERED = {invariant for invariant, _, _ in BORDERS.values()}
 
 WITHOUT: dict[str, str] = {
     "D5": "a damaged log is damaged by one bit or not; test_sim_invariants holds its history",
@@ -55,15 +55,15 @@ def test_checker_accepts_each_history_that_only_just_satisfies_an_invariant(name
 
 @pytest.mark.parametrize("name", BORDERS)
 def test_checker_rejects_each_history_that_only_just_breaks_an_invariant_and_names_that_invariant(name: str) -> None:
-    law, _, beyond = BORDERS[name]
+    invariant, _, beyond = BORDERS[name]
     with pytest.raises(Violation) as caught:
         beyond(MadeHistory())
-    assert caught.value.law == law
+    assert caught.value.invariant == invariant
 
 
-@pytest.mark.parametrize("law", LAWS)
-def test_every_invariant_has_a_boundary_case_or_is_explicitly_exempt(law: str) -> None:
-    assert (law in WITHOUT) != (law in BORDERED)
+@pytest.mark.parametrize("invariant", INVARIANTS)
+def test_every_invariant_has_a_boundary_case_or_is_explicitly_exempt(invariant: str) -> None:
+    assert (invariant in WITHOUT) != (invariant in BORDERED)
 
 
 def test_valid_history_of_elections_commits_and_a_read_passes_the_checker() -> None:

@@ -23,7 +23,7 @@ from rafttest.sim.core.load.nemesis import Nemesis, add_node
 from rafttest.sim.core.load.workload import Workload
 from rafttest.sim.core.simulation import Simulation
 from tests.simulators.invariants import determinism
-from tests.simulators.invariants.core import LAWS
+from tests.simulators.invariants.core import INVARIANTS
 
 ROOT = Path(__file__).parents[4]
 NAME = re.compile(r"""["']([A-Z]\d+)["']""")
@@ -66,37 +66,41 @@ CASES: dict[str, list[Callable[[pytest.MonkeyPatch], None]]] = {
 
 
 @pytest.mark.parametrize(
-    ("law", "history"),
-    [pytest.param(law, history, id=f"{law}-{history.__name__}") for law in CASES for history in CASES[law]],
+    ("invariant", "history"),
+    [
+        pytest.param(invariant, history, id=f"{invariant}-{history.__name__}")
+        for invariant in CASES
+        for history in CASES[invariant]
+    ],
 )
 def test_checker_rejects_each_invalid_history_and_names_the_invariant_that_it_breaks(
-    law: str, history: Callable[[pytest.MonkeyPatch], None], monkeypatch: pytest.MonkeyPatch
+    invariant: str, history: Callable[[pytest.MonkeyPatch], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with pytest.raises(Violation) as caught:
         history(monkeypatch)
-    assert caught.value.law == law
+    assert caught.value.invariant == invariant
 
 
 def sources() -> list[Path]:
     return sorted((Path(rafttest.__file__).parent / "sim" / "core").rglob("*.py"))
 
 
-@pytest.mark.parametrize("law", LAWS)
-def test_every_invariant_has_a_test_case_that_violates_it(law: str) -> None:
-    assert law in BORDERED or test_sim_liveness.CASES.get(law) or CASES.get(law)
+@pytest.mark.parametrize("invariant", INVARIANTS)
+def test_every_invariant_has_a_test_case_that_violates_it(invariant: str) -> None:
+    assert invariant in BORDERED or test_sim_liveness.CASES.get(invariant) or CASES.get(invariant)
 
 
 def test_every_invariant_that_a_test_case_names_is_declared_by_the_simulator() -> None:
-    assert {*BORDERED, *test_sim_liveness.CASES, *CASES} <= set(LAWS)
+    assert {*BORDERED, *test_sim_liveness.CASES, *CASES} <= set(INVARIANTS)
 
 
 def test_every_violation_that_the_simulator_can_raise_names_a_declared_invariant() -> None:
     raised = {name: path.name for path in sources() for name in RAISES.findall(path.read_text())}
     assert {"S1", "S25", "L1", "L8"} <= set(raised)
-    assert {name: where for name, where in raised.items() if name not in LAWS} == {}
+    assert {name: where for name, where in raised.items() if name not in INVARIANTS} == {}
 
 
 def test_every_declared_invariant_is_named_in_the_simulators_checking_code() -> None:
     checks = [*sources(), Path(determinism.__file__)]
     named = {name for path in checks for name in NAME.findall(path.read_text())}
-    assert set(LAWS) - named == set()
+    assert set(INVARIANTS) - named == set()

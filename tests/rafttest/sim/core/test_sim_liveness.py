@@ -61,13 +61,13 @@ TWO_LEADERS = changed(HEALTHY, 3, lambda one: replace(one, role=LEADER, term=3, 
 JOINT = cluster(conf=ConfState((1, 2), voters_outgoing=(1, 2, 3)))
 
 
-def for_ever(law: str, view: View, question: Question) -> Callable[[], object]:
-    return lambda: within(law, IMPATIENT, repeat(view), question)
+def for_ever(invariant: str, view: View, question: Question) -> Callable[[], object]:
+    return lambda: within(invariant, IMPATIENT, repeat(view), question)
 
 
-def watched(law: str, *views: View, changes: int = 0) -> Callable[[], object]:
+def watched(invariant: str, *views: View, changes: int = 0) -> Callable[[], object]:
     def see_all() -> None:
-        watch = Watch(law, HEALTHY, changes)
+        watch = Watch(invariant, HEALTHY, changes)
         for view in views:
             watch.see(view)
 
@@ -176,15 +176,19 @@ CASES: dict[str, dict[str, Callable[[], object]]] = {
 
 
 @pytest.mark.parametrize(
-    ("law", "breaks"),
-    [pytest.param(law, breaks, id=f"{law}-{name}") for law in CASES for name, breaks in CASES[law].items()],
+    ("invariant", "breaks"),
+    [
+        pytest.param(invariant, breaks, id=f"{invariant}-{name}")
+        for invariant in CASES
+        for name, breaks in CASES[invariant].items()
+    ],
 )
 def test_checker_rejects_each_faulty_cluster_state_and_names_the_invariant_that_it_breaks(
-    law: str, breaks: Callable[[], object]
+    invariant: str, breaks: Callable[[], object]
 ) -> None:
     with pytest.raises(Violation) as caught:
         breaks()
-    assert caught.value.law == law
+    assert caught.value.invariant == invariant
 
 
 @pytest.mark.parametrize(

@@ -12,9 +12,9 @@ from rafttest.sim.core.run import run
 SEEDS = range(1, 9)
 
 
-def laws_broken() -> set[str]:
+def broken_invariants() -> set[str]:
     """By the first of a few seeds that breaks any."""
-    return next(({result.violation.law} for seed in SEEDS if (result := run(seed)).violation is not None), set())
+    return next(({result.violation.invariant} for seed in SEEDS if (result := run(seed)).violation is not None), set())
 
 
 @pytest.mark.long
@@ -29,7 +29,7 @@ def test_local_read_without_read_index_is_detected_as_not_linearizable(monkeypat
         self.answer(node, b"now")
 
     monkeypatch.setattr(Clients, "_try_read", read_at_once)
-    assert laws_broken() == {"S18"}
+    assert broken_invariants() == {"S18"}
 
 
 @pytest.mark.long
@@ -44,7 +44,7 @@ def test_simulator_detects_a_write_that_is_acknowledged_without_being_committed(
             self.acknowledge(data)
 
     monkeypatch.setattr(Clients, "_try_write", write_at_once)
-    assert laws_broken() == {"S20"}
+    assert broken_invariants() == {"S20"}
 
 
 @pytest.mark.slow
@@ -54,4 +54,4 @@ def test_simulator_detects_a_retried_request_that_is_applied_twice(monkeypatch: 
         return True
 
     monkeypatch.setattr(Machine, "take", take)
-    assert laws_broken() == {"S19"}
+    assert broken_invariants() == {"S19"}

@@ -143,7 +143,7 @@ def test_simulator_detects_a_disk_that_never_syncs_and_prints_a_reproducing_comm
     monkeypatch.setattr(SimDisk, "sync", lambda self: None)
     result = run(2)
     assert isinstance(result.violation, Violation)
-    assert result.violation.law == "S3"
+    assert result.violation.invariant == result.violation.law == "S3"
     monkeypatch.setattr(sim, "_MAX_RUNS", 20)
     assert main(["sim", "--seed", "2"]) == 1
     said = capsys.readouterr().out

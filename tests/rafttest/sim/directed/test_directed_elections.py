@@ -113,10 +113,12 @@ def test_restarted_candidate_stays_follower_when_a_vote_from_before_its_crash_ar
 
 
 @pytest.mark.parametrize(
-    ("hold", "forgives", "law"), [(True, [], ""), (False, [], "S3"), (False, ["S3"], "S8")], ids=["on", "off", "harm"]
+    ("hold", "forgives", "invariant"),
+    [(True, [], ""), (False, [], "S3"), (False, ["S3"], "S8")],
+    ids=["on", "off", "harm"],
 )
 def test_persist_before_vote_request_keeps_a_node_that_lost_entries_from_winning_on_pre_crash_votes(
-    hold: bool, forgives: list[str], law: str
+    hold: bool, forgives: list[str], invariant: str
 ) -> None:
     """A node campaigns while it is still writing a committed entry to disk. If it sends MsgVote at once, as etcd raft
     does, a peer grants a vote for a log with that entry. The node then crashes, loses both the entry and its new term,
@@ -150,8 +152,8 @@ def test_persist_before_vote_request_keeps_a_node_that_lost_entries_from_winning
         if not hold:
             s.deliver(MSG_VOTE_RESP, from_=2, to=1)
 
-    if law:
-        with pytest.raises(Violation, match=f"{law}: "):
+    if invariant:
+        with pytest.raises(Violation, match=f"{invariant}: "):
             go_on()
         return
     go_on()
