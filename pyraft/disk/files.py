@@ -18,7 +18,7 @@ from pyraft.user_input import StrPath, as_path, escaped_logger
 from pyraft.util import native
 from pyraft.util.paths import anchored
 
-logger = escaped_logger("pyraft.host.snapshots.making")
+logger = escaped_logger("pyraft.host")
 
 PLENTY: Final = 1 << 62
 

@@ -25,7 +25,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any, Final, Generic, TypeVar
 
-from pyraft.user_input import StrPath, printable
+from pyraft.user_input import StrPath, escaped_logger, printable
 from pyraft.util import native
 from pyraft.util.command import shell_word_or
 from pyraft.util.secret_files import read_limited
@@ -46,7 +46,7 @@ __all__ = [
 
 T = TypeVar("T")
 
-logger = logging.getLogger(__name__)
+logger = escaped_logger("pyraft.host")
 
 _last_logged: Final[dict[tuple[str, ...], str]] = {}
 """The last message logged for each set of files, to avoid repeats: a node loads the same files for several contexts."""
@@ -109,7 +109,7 @@ def _warn_if_expired(name: str, pem: str) -> None:
         if end < time.strftime("%Y%m%d%H%M%S", time.gmtime()) and _last_logged.get((name, "expired")) != end:
             _last_logged[name, "expired"] = end
             day = f"{end[:4]}-{end[4:6]}-{end[6:8]}"
-            logger.warning("the certificate %s has expired on %s, so others refuse it: renew it", printable(name), day)
+            logger.warning("the certificate %s has expired on %s, so others refuse it: renew it", name, day)
 
 
 def certificate_names(certificate: Mapping[str, Any] | None) -> set[str]:
@@ -223,7 +223,7 @@ class Reloading(Generic[T]):
     def _log_once(self, level: int, text: str, version: str = "") -> None:
         if _last_logged.get(self._names) != text + version:
             _last_logged[self._names] = text + version
-            logger.log(level, "%s", printable(text))
+            logger.log(level, "%s", text)
 
 
 class _RenewingContext(ssl.SSLContext):

@@ -26,7 +26,7 @@ from pyraft.util.arguments import check_id
 from pyraft.util.command import what_is_missing
 from pyraft.util.secret_files import read_secret
 
-logger = escaped_logger("pyraft.host.net.secret")
+logger = escaped_logger("pyraft.host")
 
 _Pem = tuple[bytes, bytes, bytes]
 
@@ -246,7 +246,7 @@ class Secret(_OfText):
     def _take(self, newer: Self) -> None:
         if not set(self._keys) <= set(newer._keys):
             text = "a secret was taken out of %s: new connections refuse it, but open ones stay until a restart"
-            logger.warning(text, printable(str(self._path)))
+            logger.warning(text, self._path)
         super()._take(newer)
 
 

@@ -21,7 +21,7 @@ from pyraft.util import forks, native, open_files
 from pyraft.util.system import System
 from pyraft.util.workers import outlive
 
-logger = escaped_logger("pyraft.host.net.transport")
+logger = escaped_logger("pyraft.host")
 
 _BACKLOG: Final = 128
 _MAX_TARGETS: Final = 4

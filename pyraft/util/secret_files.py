@@ -25,7 +25,7 @@ from pyraft.util.command import shell_word_or
 
 __all__ = ["check_secret", "read_secret", "write_secret"]
 
-logger = logging.getLogger("pyraft.secret_files")
+logger = logging.getLogger(__name__)
 
 _MAX_BYTES: Final = 16 << 20
 

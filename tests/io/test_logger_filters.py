@@ -15,7 +15,7 @@ logging.basicConfig(stream=sys.stdout, format="%(message)s")
 for name in sys.argv[1:]:
     logging.getLogger(name).warning("from %s", "a\n\x1b[2Jpeer")
 """
-NAMES = ["pyraft.host", "pyraft.host.snapshots.making", "pyraft.host.net.secret", "pyraft.host.net.transport"]
+NAMES = ["pyraft.host"]
 
 
 @pytest.mark.slow

@@ -145,8 +145,8 @@ def test_a_secret_token_or_key_file_over_16_mib_is_refused(tmp_path, read):
         read(tmp_path / "huge")
 
 
-def test_permission_warnings_use_the_logger_pyraft_secret_files(tmp_path, caplog):
+def test_permission_warnings_use_the_logger_of_their_module(tmp_path, caplog):
     write_secret(tmp_path / "token", OLD.encode())
     (tmp_path / "token").chmod(0o644)
     read_secret(tmp_path / "token")
-    assert [record.name for record in caplog.records] == ["pyraft.secret_files"]
+    assert [record.name for record in caplog.records] == ["pyraft.util.secret_files"]

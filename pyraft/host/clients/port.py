@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import time
 from typing import Final
 
@@ -13,8 +12,9 @@ from pyraft.host.options import ClientLimits
 from pyraft.net.connection import Connection
 from pyraft.net.quiet_log import QuietLog
 from pyraft.net.refusal import Refusal
+from pyraft.user_input import escaped_logger
 
-logger = logging.getLogger("pyraft.host.connected_client")  # keep this logger name: programs configure it
+logger = escaped_logger(__name__)
 
 _READING_SECONDS: Final = 0.05
 _PAUSE_SECONDS: Final = 0.005

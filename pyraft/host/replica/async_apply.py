@@ -17,7 +17,7 @@ from pyraft.host.replica.replica import Replica
 from pyraft.host.replica.requests.reads import Reads
 from pyraft.util.workers import as_error
 
-logger = logging.getLogger("pyraft.host.driver")
+logger = logging.getLogger(__name__)
 
 CALL_REQUESTS: int = 1024
 """An `apply` call takes no further entries once it has this many requests."""

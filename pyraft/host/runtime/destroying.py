@@ -12,7 +12,7 @@ from pyraft.host.log.writer import LogWriter
 from pyraft.host.net.nodes import NodeTable
 from pyraft.host.snapshots.store import SnapshotStore
 
-logger = logging.getLogger("pyraft.host.host")
+logger = logging.getLogger(__name__)
 
 
 class Destroyer:

@@ -23,7 +23,7 @@ from typing import Final
 from pyraft.host.net.nodes import NodeTable
 from pyraft.net.refusal import Refusal
 
-logger = logging.getLogger("pyraft.host.doubts")
+logger = logging.getLogger(__name__)
 
 _ACCUSATIONS: Final = {
     Refusal.OTHER_DIRECTORY: (

@@ -23,7 +23,7 @@ from pyraft.host.net.recovery_records import ALL_GROUPS, explain_mark
 from pyraft.host.replica.driver import Driver
 from pyraft.net.refusal import Refusal
 
-logger = logging.getLogger("pyraft.host.recoveries")
+logger = logging.getLogger(__name__)
 
 
 class Recoveries:

@@ -14,7 +14,7 @@ from typing import Final
 from pyraft.host.net.transport import PeerStatus
 from pyraft.host.replica.driver import Driver
 
-logger = logging.getLogger("pyraft.host.complaints")
+logger = logging.getLogger(__name__)
 
 _SECONDS: Final = 5.0
 """Seconds that a problem, such as a missing leader, must last before it is logged."""

@@ -7,7 +7,7 @@ import logging
 from pyraft.disk.directory import DataDirectoryError, is_of_disk
 from pyraft.host.errors import ApplyError, LogError, NewerVersionError
 
-logger = logging.getLogger("pyraft.host.host")
+logger = logging.getLogger(__name__)
 
 
 def report_failure(error: BaseException) -> None:

@@ -11,7 +11,7 @@ from typing import Final
 from pyraft.service.errors import SettingsError
 from pyraft.user_input import printable, typed_text
 
-logger = logging.getLogger("pyraft.service.settings")
+logger = logging.getLogger(__name__)
 
 _PREFIX: Final = "PYRAFT_"
 _OF_OTHERS: Final = re.compile(

@@ -76,9 +76,9 @@ def test_an_unusable_new_certificate_keeps_the_old_one_in_use_and_warns_once(tmp
         finally:
             await nodes.close()
 
-    with caplog.at_level(logging.INFO, "pyraft.net.pem_files"):
+    with caplog.at_level(logging.INFO, "pyraft.host"):
         run(scenario())
-    warning, news = [one.getMessage() for one in caplog.records if one.name == "pyraft.net.pem_files"]
+    warning, news = [one.getMessage() for one in caplog.records if one.module == "pem_files"]
     assert "the old ones stay in use" in warning
     assert "node-1.pem" in warning
     assert news.startswith("using the new ")

@@ -16,7 +16,7 @@ def test_only_leadership_and_transport_messages_are_logged_at_info_level(caplog:
 
     caplog.set_level(logging.INFO)
     simulate(scenario())
-    assert {record.name for record in caplog.records} == {"pyraft.host.leadership", "pyraft.host.net.transport"}
+    assert {record.name for record in caplog.records} == {"pyraft.host.replica.leadership", "pyraft.host.net.transport"}
 
 
 def test_core_warnings_and_errors_are_prefixed_with_the_group_name(caplog: pytest.LogCaptureFixture) -> None:

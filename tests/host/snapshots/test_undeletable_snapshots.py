@@ -70,7 +70,7 @@ def test_sweep_names_an_undeletable_snapshot_and_deletes_the_others(files, store
     assert files.kinds() == left
     (obstacle,) = files.place.glob(f"*/*/{guard}")
     (warning,) = caplog.records
-    assert (warning.name, warning.levelname) == ("pyraft.host.snapshots.making", "WARNING")
+    assert (warning.name, warning.levelname) == ("pyraft.host", "WARNING")
     assert f"{obstacle.parent} is no longer needed, but cannot be removed" in warning.getMessage()
     obstacle.unlink()
     store.sweep(GROUP, newest, 1)

@@ -36,7 +36,7 @@ async def compact(node):
 @pytest.mark.parametrize("is_compacted", [False, True])
 def test_a_demoted_joiner_stays_a_learner_after_a_restart(is_compacted, tmp_path, caplog):
     """Its directory then has no file of its own about that, and so equals one of 0.18."""
-    caplog.set_level(logging.INFO, "pyraft.service.joining")
+    caplog.set_level(logging.INFO, "pyraft.service")
 
     async def scenario(first, joiner):
         async with Service(settings=joiner) as second:

@@ -17,7 +17,7 @@ from typing import Final
 
 from pyraft.host.base.apply_queue import CALL_SECONDS
 
-logger = logging.getLogger("pyraft.host.pace")
+logger = logging.getLogger(__name__)
 
 MAX_REQUESTS: Final = 128
 

@@ -19,7 +19,7 @@ from pyraft import NodeLike
 from pyraft.host.replica.machine.state import ReplicaState
 from pyraft.host.replica.requests.outbox import Outbox
 
-logger = logging.getLogger("pyraft.host.admission")
+logger = logging.getLogger(__name__)
 
 _MIN_TICKS: Final = 5
 _MAX_TICKS: Final = 20
