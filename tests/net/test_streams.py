@@ -18,7 +18,7 @@ from waiting import until
 from pyraft.host import BlockingHost, Host, HostOptions, TcpStreams, run_stream
 from rafttest.streams import CHECKS, check_streams
 
-ROOT = Path(__file__).parents[3]
+ROOT = Path(__file__).parents[2]
 _PORTS = itertools.count(1)
 
 
