@@ -16,9 +16,6 @@ from pyraft.host.errors import LogError
 from pyraft.host.log.offline import GroupDescription, changing, describe
 from raftpb.message import ConfState, HardState
 
-ALONE = ConfState([1])
-
-
 RECORDS = [Write(2, entries(1, 8), HardState(1, 0, 8)), Write(2, snapshot=snapshot(6), compact_to=4)]
 DESTROYED = GroupRecord(3, "group 3", 7, is_destroyed=True)
 

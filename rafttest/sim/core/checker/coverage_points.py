@@ -96,8 +96,3 @@ COVERAGE_POINTS: Final[Mapping[str, str]] = {
     "nodes with settings of their own": "pre-vote and check-quorum differ, then equal",
     "clocks of different speed": "half to twice as fast",
 }
-
-
-def unseen(counts: Mapping[str, int]) -> list[str]:
-    """The coverage points that were not reached at all."""
-    return [name for name in COVERAGE_POINTS if not counts.get(name)]

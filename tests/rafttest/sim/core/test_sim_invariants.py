@@ -25,7 +25,6 @@ from rafttest.sim.core.simulation import Simulation
 from tests.simulators.invariants import determinism
 from tests.simulators.invariants.core import INVARIANTS
 
-ROOT = Path(__file__).parents[4]
 NAME = re.compile(r"""["']([A-Z]\d+)["']""")
 RAISES = re.compile(r"""(?:Violation\(|demand\(|within\(|Watch\(|_await\()[^)]*?["']([A-Z]\d+)["']""", re.S)
 
