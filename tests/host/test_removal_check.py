@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from virtual_cluster import NAME, Cluster, simulate
+from virtual_cluster import NAME, play
 from virtual_hosts import address
 
 from pyraft.host import ChangeRefusedError, GroupOptions, NotServedError
@@ -11,20 +11,6 @@ from pyraft.host import ChangeRefusedError, GroupOptions, NotServedError
 pytestmark = pytest.mark.slow
 
 REQUEST_SECONDS = GroupOptions().request_seconds
-
-
-def play(scenario, size=3):
-    """Run `scenario(cluster, *nodes)` in an idle group that node 1 leads."""
-
-    async def whole():
-        cluster = await Cluster.open(size)
-        await (await cluster.leader()).group.transfer(1)
-        await cluster.nodes[1].group.propose(b"first")
-        await asyncio.sleep(15)
-        await scenario(cluster, *(cluster.nodes[id] for id in sorted(cluster.nodes)))
-        await cluster.end()
-
-    simulate(whole())
 
 
 def refused_for(ids):
