@@ -15,6 +15,7 @@ import pytest
 from disk_setup import PLACES, entries, group, killed, reopened, scratch
 from durable_sums import KINDS, Kind
 from real_hosts import TICK, free_addresses, run
+from stopped_nodes import describe
 from waiting import until
 
 from pyraft.disk import watch
@@ -24,7 +25,6 @@ from pyraft.disk.interface import LogStore, Write
 from pyraft.host import DataDirectoryError, GroupError, GroupOptions, Host, HostOptions, NotServedError, Request
 from pyraft.host.log.kinds import find_kind
 from pyraft.host.log.memory import MemoryLog
-from pyraft.host.log.offline import describe
 from pyraft.host.log.segments import store as segments
 from raftpb import Entry, EntryType
 

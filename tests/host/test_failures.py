@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 from host_cluster import Events, Notebook
 from real_hosts import TICK, cluster, run
+from stopped_nodes import describe
 from waiting import until
 
 from examples.large_state import Words
@@ -25,7 +26,6 @@ from pyraft.host import (
     Request,
     cluster_id,
 )
-from pyraft.host.log.offline import describe
 from pyraft.processes import free_ports
 from rafttest.host_sim import Ledger
 

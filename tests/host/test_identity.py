@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 from real_hosts import TICK, Cluster, cluster, free_addresses, run
+from stopped_nodes import describe
 from waiting import until
 
 from pyraft.host import DataDirectoryError, NotServedError, cluster_id, normalize_address
-from pyraft.host.log.offline import describe
 
 
 @pytest.mark.parametrize(

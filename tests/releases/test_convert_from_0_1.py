@@ -17,12 +17,13 @@ import aiohttp
 import pytest
 from mixed_cluster import SECONDS, Nodes
 from released_code import TODAY, V0_1, V0_3, cases_since, run, start
+from stopped_nodes import describe
 
 from examples.raftexample.__main__ import main as raftexample
 from examples.raftexample.client import Client, ConditionFailedError, Once, RefusedError
 from examples.raftexample.store import Store
 from pyraft.host.__main__ import main as pyraft
-from pyraft.host.log.offline import changing, describe
+from pyraft.host.log.offline import changing
 from pyraft.host.snapshots.store import snapshots_in
 
 PROGRAMS = Path(__file__).parent / "programs"

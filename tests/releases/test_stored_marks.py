@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 from released_code import TODAY, V0_19, cases_since, run
+from stopped_nodes import describe
 
 from pyraft.host.__main__ import main as pyraft
-from pyraft.host.log.offline import describe
 from pyraft.processes import free_ports
 
 pytestmark = [pytest.mark.long, pytest.mark.parametrize("release", cases_since(V0_19))]

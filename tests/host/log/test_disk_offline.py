@@ -9,11 +9,12 @@ from pathlib import Path
 
 import pytest
 from disk_setup import CONF, LOG, entries, group, killed, open_log, reopened, scratch, snapshot, write_all
+from stopped_nodes import GroupDescription, describe
 
 from pyraft.disk.directory import DataDirectory, DataDirectoryError
 from pyraft.disk.interface import GroupRecord, NodesRecord, Write
 from pyraft.host.errors import LogError
-from pyraft.host.log.offline import GroupDescription, changing, describe
+from pyraft.host.log.offline import changing
 from raftpb.message import ConfState, HardState
 
 RECORDS = [Write(2, entries(1, 8), HardState(1, 0, 8)), Write(2, snapshot=snapshot(6), compact_to=4)]

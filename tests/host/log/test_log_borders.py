@@ -26,11 +26,11 @@ from disk_setup import (
     view,
     write_all,
 )
+from stopped_nodes import describe
 
 from pyraft import NO_LIMIT, CompactedError, MemoryStorage, SnapshotOutOfDateError, UnavailableError
 from pyraft.disk.interface import Write
 from pyraft.host.errors import LogError
-from pyraft.host.log import offline
 from raftpb import HardState
 from rafttest.storage.model import RefusedRecordError, StoreState, read
 
@@ -270,5 +270,5 @@ def test_command_run_by_root_leaves_no_file_that_the_nodes_user_cannot_open(tmp_
     (tmp_path / "raft.lock").unlink()
     for path in (tmp_path, *tmp_path.rglob("*")):
         os.chown(path, 4321, 4321)
-    offline.describe(tmp_path)
+    describe(tmp_path)
     assert (tmp_path / "raft.lock").stat().st_uid == 4321

@@ -9,13 +9,13 @@ from pathlib import Path
 
 import pytest
 from real_hosts import cluster, run
+from stopped_nodes import describe
 from virtual_hosts import Hosts, address, play
 from waiting import until
 
 from pyraft.host import NotServedError
 from pyraft.host.__main__ import main
 from pyraft.host.log.kinds import find_kind
-from pyraft.host.log.offline import describe
 
 
 async def with_a_write(hosts: Hosts) -> None:

@@ -8,13 +8,13 @@ from dataclasses import replace
 import pytest
 from deployment import LOGS, Deployment, Notes, simulate
 from manual import at_each_write, copy_now, records, run, succeed
+from stopped_nodes import describe
 
 from pyraft.disk.interface import GroupRecord
 from pyraft.host import DataDirectoryError, Host, HostOptions, MemoryLog, NotServedError
 from pyraft.host.backup import restore_all, save_all, verify_all
 from pyraft.host.conversion import write_groups
 from pyraft.host.log.kinds import kind_in
-from pyraft.host.log.offline import describe
 from pyraft.processes import free_ports
 from rafttest.virtual.host_machine import make_system
 from rafttest.virtual.machine import VirtualMachine

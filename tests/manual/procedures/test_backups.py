@@ -7,10 +7,10 @@ import manual
 import pytest
 from deployment import LOGS, MACHINES, Deployment, Notes, simulate
 from manual import records, refuse, run, succeed
+from stopped_nodes import describe
 
 from pyraft.host import BlockingHost, GroupOptions, HostOptions, NotServedError, RemovedError
 from pyraft.host.backup import restore, save, verify
-from pyraft.host.log.offline import describe
 from pyraft.processes import free_ports
 
 FOUNDER = ["--name", "new", "--node", "1", "1=10.0.1.1:9021"]
