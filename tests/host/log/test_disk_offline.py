@@ -9,15 +9,13 @@ from pathlib import Path
 
 import pytest
 from disk_setup import CONF, LOG, entries, group, killed, open_log, reopened, scratch, snapshot, write_all
+from stopped_nodes import GroupDescription, describe
 
 from pyraft.disk.directory import DataDirectory, DataDirectoryError
 from pyraft.disk.interface import GroupRecord, NodesRecord, Write
 from pyraft.host.errors import LogError
-from pyraft.host.log.offline import GroupDescription, changing, describe
+from pyraft.host.log.offline import changing
 from raftpb.message import ConfState, HardState
-
-ALONE = ConfState([1])
-
 
 RECORDS = [Write(2, entries(1, 8), HardState(1, 0, 8)), Write(2, snapshot=snapshot(6), compact_to=4)]
 DESTROYED = GroupRecord(3, "group 3", 7, is_destroyed=True)
