@@ -15,11 +15,11 @@ from urllib.parse import urlsplit
 
 from pyraft.user_input import quoted, typed_list
 
-from . import (
+from .checks import as_seconds
+from .client import Client
+from .errors import (
     BadRequestError,
-    Client,
     ForbiddenError,
-    Once,
     ProtocolError,
     RefusedError,
     SessionExpiredError,
@@ -27,8 +27,8 @@ from . import (
     UnavailableError,
     UnknownOutcomeError,
 )
-from .checks import as_seconds
 from .sessions import WINDOW, Sessions
+from .values import Once
 
 T = TypeVar("T")
 

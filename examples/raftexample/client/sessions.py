@@ -11,7 +11,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from typing import Final
 
-from . import Once, RefusedError
+from .errors import RefusedError
+from .values import Once
 
 WINDOW: Final = 64
 """A node keeps the replies to so many numbers of a session, up to its highest."""
