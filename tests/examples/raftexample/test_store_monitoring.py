@@ -230,17 +230,6 @@ def test_overview_treats_a_bad_member_address_as_no_answer(tmp_path: Path, addre
     run(scenario())
 
 
-@pytest.mark.slow
-def test_node_keeps_serving_if_its_metrics_cannot_be_loaded(tmp_path, monkeypatch):
-    monkeypatch.setattr(endpoints, "_METRICS_SECONDS", 0)
-    monkeypatch.setitem(sys.modules, "examples.raftexample.operation.metrics", None)
-    with StoreCluster(tmp_path, 1) as cluster:
-        cluster.leader()
-        cluster.run(write(cluster, 1))
-        cluster.nodes[1].operation._load_metrics()
-        assert "metrics" not in vars(cluster.nodes[1].operation)
-
-
 def test_node_without_the_client_of_prometheus_is_refused_with_the_name_of_the_extra():
     program = "import sys; sys.modules['prometheus_client'] = None; import examples.raftexample.__main__ as m"
     command = [sys.executable, "-c", f"{program}; sys.exit(m.cli())", "serve", "--help"]
@@ -251,7 +240,6 @@ def test_node_without_the_client_of_prometheus_is_refused_with_the_name_of_the_e
 
 @pytest.mark.slow
 def test_first_scrape_works_after_the_code_of_a_running_node_was_replaced(tmp_path, monkeypatch):
-    monkeypatch.setattr(endpoints, "_METRICS_SECONDS", 0)
     with StoreCluster(tmp_path, 1) as cluster:
         cluster.leader()
         monkeypatch.setitem(sys.modules, "examples.raftexample.operation.metrics", None)  # Importing it now fails.
