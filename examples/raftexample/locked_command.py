@@ -55,12 +55,12 @@ def _running(command: Sequence[str], environment: Mapping[str, str]) -> Iterator
                 assert guard.stdin is not None
                 os.write(guard.stdin.fileno(), b"%d\n" % os.getpid())
 
-            loop = asyncio.get_running_loop()
+            # A handler of the event loop would replace the caller's own, which cannot be put back.
+            soon = asyncio.get_running_loop().call_soon_threadsafe
             for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGTSTP):
-                if (before := signal.getsignal(number)) is not signal.SIG_IGN:  # as under nohup
-                    loop.add_signal_handler(number, send, number)
+                if signal.getsignal(number) is not signal.SIG_IGN:  # as under nohup
+                    before = signal.signal(number, lambda received, _: soon(send, received))
                     stack.callback(signal.signal, number, before)
-                    stack.callback(loop.remove_signal_handler, number)
             guard = Popen(_GUARD, stdin=PIPE, stdout=DEVNULL, stderr=DEVNULL, start_new_session=True)
             stack.enter_context(guard)
             process = Popen(command, env=environment, start_new_session=True, preexec_fn=tell_guard)  # noqa: PLW1509
