@@ -20,8 +20,7 @@ from examples.counter.options import (
 from examples.counter.server import run_server
 from examples.lock.client import LockClient
 from examples.lock.server import run
-from examples.raftexample.locked_command import run_while_held
-from pyraft.blocks import LockLostError
+from pyraft.blocks import LockLostError, run_while_held
 
 
 def arguments() -> Namespace:

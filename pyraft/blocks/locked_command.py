@@ -1,4 +1,4 @@
-"""Runs a command while a lock is held, for `ctl lock` and `examples.lock`.
+"""Runs a command while a lock is held.
 
 The command gets a session of its own, so that it can be killed together with all that it has started.
 """
@@ -12,10 +12,9 @@ import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from subprocess import DEVNULL, PIPE, Popen
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-if TYPE_CHECKING:
-    from pyraft.blocks import Held
+from pyraft.blocks.holding import Held
 
 _LOOK_SECONDS: Final = 0.05
 _GUARD: Final = ("/bin/sh", "-c", 'read group && { read end; kill -s KILL -- "-$group"; }')
@@ -26,7 +25,12 @@ async def run_while_held(lock: Held, command: Sequence[str]) -> int:
     """Run `command` with the token in LOCK_TOKEN, and return its exit status as a shell would.
 
     Its process group gets this process's signals. It is killed when the command ends, when the lock is lost, when this
-    call is cancelled, and when this process is killed. Raises OSError if the command cannot start.
+    call is cancelled, and when this process is killed. On Windows, only the command itself is killed, and not with this
+    process. Call this in the main thread.
+
+    Raises:
+        LockLostError: The lock was lost before the command began.
+        OSError: The command cannot start.
     """
     environment = {**os.environ, "LOCK_TOKEN": str(lock.token)}
     lock.check()
