@@ -6,7 +6,7 @@ import sys
 
 from pyraft.util.command import run_command
 
-from ..__main__ import main
+from .run import main
 
 if __name__ == "__main__":
-    sys.exit(run_command("raftexample", lambda arguments: main(["chaos", *arguments])))
+    sys.exit(run_command("raftexample", main))

@@ -11,9 +11,8 @@ from pyraft.admin import join_address
 from pyraft.host import Request, normalize_address
 from pyraft.host.conversion import first_members, write_directory
 
-from ..server.node import GROUP
 from ..settings import Settings
-from ..store import Store, raise_format
+from ..store import GROUP, Store, raise_format
 from .old_directory import OldDirectory
 from .replay import OldMembers
 

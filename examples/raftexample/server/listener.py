@@ -20,23 +20,13 @@ from yarl import URL
 from pyraft.admin import HttpPort, join_address
 from pyraft.net.quiet_log import QuietLog
 from pyraft.net.resolver import Resolver
-from pyraft.util.open_files import open_files_limit
 
 logger = logging.getLogger(__name__)
 
-_MAX_CLIENTS: Final = 2048
 _NEXT_REQUEST_SECONDS: Final = 0.2
 """How long `drain` allows a client that has just received a response to send its next request."""
 _READ_SECONDS: Final = 10.0
 """Timeout for a client to read at least part of a pending response."""
-
-
-def affordable_clients() -> int:
-    """Return the client connection limit: half of the process's file descriptor limit, capped to bound memory use.
-
-    With TLS, asyncio needs 256 KiB per connection.
-    """
-    return max(1, min(_MAX_CLIENTS, open_files_limit() // 2))
 
 
 class ClientListener(HttpPort):

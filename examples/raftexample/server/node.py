@@ -47,7 +47,7 @@ from ..operation.events import Events
 from ..operation.traffic import Traffic
 from ..security.credentials import Credentials, read_credentials
 from ..settings import Settings, parse
-from ..store import Store
+from ..store import GROUP, Store
 from . import logs
 from .fast_path import Connection
 from .listener import ClientListener, is_of_client, with_any_url
@@ -56,8 +56,6 @@ from .lost_revisions import note_origin, skip_lost_revisions
 if TYPE_CHECKING:
     from pyraft.host import ClientServer
     from rafttest.record import RecordingNode
-
-GROUP = "store"
 
 MAX_SESSIONS = 1024
 """Maximum number of client sessions. Each keeps up to 64 replies, which enlarge snapshots."""

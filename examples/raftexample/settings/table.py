@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from pyraft.user_input import typed_path, typed_text
+from pyraft.util.open_files import open_files_limit
 
-from ..server.listener import affordable_clients
 from .values import (
     address,
     addresses,
@@ -29,8 +29,17 @@ DEFAULT_CLUSTER: Final = "http://127.0.0.1:9021"
 
 LOGS: Final = ("segments", "sqlite", "rocksdb")
 _MAX_INTEGER: Final = (1 << 63) - 1
+_MAX_CLIENTS: Final = 2048
 _LATER: Final[Any] = None
 """Placeholder default for settings that `checks.complete` derives from others."""
+
+
+def _affordable_clients() -> int:
+    """Return the client connection limit: half of the process's file descriptor limit, capped to bound memory use.
+
+    With TLS, asyncio needs 256 KiB per connection.
+    """
+    return max(1, min(_MAX_CLIENTS, open_files_limit() // 2))
 
 
 def _about(read: Callable[[str], object], metavar: str, help: str) -> Mapping[str, Any]:
@@ -93,7 +102,7 @@ class Settings:
         metadata=_about(number(0, 65535), "PORT", "port for programs with pyraft.host.Client (default: none)"),
     )
     max_clients: int = field(
-        default_factory=affordable_clients,
+        default_factory=_affordable_clients,
         metadata=_about(
             number(1, 1 << 20),
             "N",

@@ -32,9 +32,10 @@ from .commands import (
 )
 from .formats import NEWEST as NEWEST_FORMAT
 from .formats import raise_format
-from .machine import Found, Page, Store
+from .machine import GROUP, Found, Page, Store
 
 __all__ = [
+    "GROUP",
     "MAX_ITEMS",
     "NEWEST_FORMAT",
     "Event",
