@@ -85,14 +85,13 @@ class Register:
 
 @dataclass
 class Counts:
-    """Request counts so far. `last_write` and `last_read` are the monotonic times of the latest successes."""
+    """Request counts so far. `last_write` is the monotonic time of the latest successful write."""
 
     writes: int = 0
     reads: int = 0
     refused: int = 0
     unknown: int = 0
     last_write: float = 0.0
-    last_read: float = 0.0
 
 
 class Load(Background):
@@ -114,7 +113,7 @@ class Load(Background):
 
     def begin(self, writers: int, readers: int) -> None:
         """Start the writer and reader tasks."""
-        self.counts.last_write = self.counts.last_read = time.monotonic()
+        self.counts.last_write = time.monotonic()
         self._tasks = [asyncio.create_task(self._write(number)) for number in range(writers)]
         self._tasks += [asyncio.create_task(self._read(number)) for number in range(readers)]
 
@@ -180,7 +179,6 @@ class Load(Background):
         wrong = register.check(value, oldest)
         ended = time.monotonic()
         self.counts.reads += 1
-        self.counts.last_read = ended
         if wrong is not None:
             self.violations.append(f"GET /{register.key} on node {node}, from {began:.3f} to {ended:.3f} s: {wrong}")
 

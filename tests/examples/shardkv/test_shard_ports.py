@@ -17,7 +17,6 @@ from pyraft.processes import free_ports
 
 QUERY = pb.ClusterShardGroupChangeReq(change_type=pb.QUERY)
 DIRECT = [("grpc.enable_http_proxy", 0), ("grpc.use_local_subchannel_pool", 1)]
-PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + b"\0\0\0\4\0\0\0\0\0"
 
 
 def flags(tls):
