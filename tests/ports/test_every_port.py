@@ -10,6 +10,7 @@ from contextlib import ExitStack, suppress
 import aiohttp
 import pytest
 from each_port import OPENERS, TOKEN, opened, trusting
+from token_files import replace_tokens
 from waiting import until
 
 from pyraft.admin import HttpPort, http_port
@@ -173,7 +174,7 @@ def test_without_tokens_a_foreign_host_or_origin_header_is_refused(tmp_path, nam
 def test_a_token_removed_from_its_file_is_refused_on_an_open_connection(tmp_path, name):
     async def scenario():
         async with opened(name, tmp_path) as port:
-            (tmp_path / "tokens").write_text(f"me admin new-{TOKEN}")
+            replace_tokens(tmp_path / "tokens", f"me admin new-{TOKEN}")
             while await status(port.url, Authorization=f"Bearer new-{TOKEN}") != 200:
                 await asyncio.sleep(0.05)
             with pytest.raises(aiohttp.ClientResponseError, match="401"):

@@ -10,6 +10,7 @@ from urllib.parse import urlsplit
 import pytest
 from plain_http import ask, relay, send
 from store_cluster import StoreCluster
+from token_files import replace_tokens
 from waiting import blocking_until
 
 from examples.raftexample.ctl import main
@@ -108,7 +109,7 @@ def test_revoked_token_ends_its_watch_and_its_export_and_no_other(tmp_path):
         return {"Authorization": f"Bearer {name * 8}"}
 
     def allow(*names):
-        tokens.write_text("".join(f"{name} write {name * 8}\n" for name in names))
+        replace_tokens(tokens, "".join(f"{name} write {name * 8}\n" for name in names))
 
     def begin(path, name):
         connection = HTTPConnection(urlsplit(url).netloc, timeout=30)
@@ -117,7 +118,7 @@ def test_revoked_token_ends_its_watch_and_its_export_and_no_other(tmp_path):
         assert "revision" in json.loads(response.readline())
         return closing(response)
 
-    (tokens := tmp_path / "tokens").touch(0o600)
+    tokens = tmp_path / "tokens"
     allow("gone", "kept")
     with StoreCluster(tmp_path, 1, "--tokens-file", str(tokens)) as cluster:
         url = cluster.url(cluster.leader())

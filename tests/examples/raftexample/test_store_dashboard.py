@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 from chromium import SHIFT, Browser
 from store_cluster import StoreCluster
+from token_files import replace_tokens
 from waiting import blocking_until
 
 from examples.raftexample.client import Client
@@ -325,7 +326,7 @@ def test_token_that_members_refuse_is_shown_as_such_and_only_to_its_holder(tmp_p
         )
         assert refusals == [2, 0]
 
-        (tmp_path / "tokens-1").write_text(f"all admin {common}\n")
+        replace_tokens(tmp_path / "tokens-1", f"all admin {common}\n")
         until(page, text("#health"), "The token is not known here")
         assert page.run("getComputedStyle(document.querySelector('main')).opacity") == "0.45"
         assert "leads" not in str(page.run("document.title"))
