@@ -34,7 +34,7 @@ _LATER: Final[Any] = None
 """Placeholder default for settings that `checks.complete` derives from others."""
 
 
-def _affordable_clients() -> int:
+def affordable_clients() -> int:
     """Return the client connection limit: half of the process's file descriptor limit, capped to bound memory use.
 
     With TLS, asyncio needs 256 KiB per connection.
@@ -102,7 +102,7 @@ class Settings:
         metadata=_about(number(0, 65535), "PORT", "port for programs with pyraft.host.Client (default: none)"),
     )
     max_clients: int = field(
-        default_factory=_affordable_clients,
+        default_factory=affordable_clients,
         metadata=_about(
             number(1, 1 << 20),
             "N",
