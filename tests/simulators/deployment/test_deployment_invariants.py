@@ -161,7 +161,7 @@ BUGS = [
     ("T2", a_query_does_not_wait_for_the_leader, ReplicasRun(1, VOLUMES, 80)),
     ("T3", the_founder_serves_alone, ReplicasRun(1, only("pause", "cut"), 30)),
     ("T4", a_learner_is_ready, ReplicasRun(1, VOLUMES, 80)),
-    ("T5", a_returned_volume_awaits_its_successor, ReplicasRun(83, VOLUMES, 80)),
+    ("T5", a_returned_volume_awaits_its_successor, ReplicasRun(198, VOLUMES, 80)),
     ("T6", a_joiner_cannot_load_a_snapshot, ReplicasRun(1, VOLUMES, 80)),
     ("T7", the_check_asks_only_whether_nodes_answer, FORKS),
     ("T8", tokens_have_no_floor, ReplicasRun(20, only("careless", "copy"), 100)),
