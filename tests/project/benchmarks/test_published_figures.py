@@ -14,11 +14,10 @@ ROOT = Path(__file__).parents[3]
 RESULTS = ROOT / "benchmarks" / "results"
 PERFORMANCE = (ROOT / "docs" / "performance.md").read_text(encoding="utf-8")
 README = " ".join((ROOT / "README.md").read_text(encoding="utf-8").split())
-CORE = {
-    row["label"]: row["engines"]
-    for row in json.loads((RESULTS / "core" / "last.json").read_text())["rows"]
-    if row["workload"] == "cluster"
-}
+ROWS = json.loads((RESULTS / "core" / "last.json").read_text())["rows"]
+CORE, BATCHING = (
+    {row["label"]: row["engines"] for row in ROWS if row["workload"] == name} for name in ("cluster", "batch_append")
+)
 VERSUS = {result.row.label: result for result in Run.read(RESULTS / "versus.json").results}
 
 
@@ -50,6 +49,13 @@ def test_readme_gives_each_core_rate_the_ratios_of_its_own_load(build, name, bat
     row = CORE[f"n=3 batch={batch} 128 B"]
     ratios = [f"{row[theirs]['median'] / row[build]['median']:.2f}" for theirs in ("go37", "go36", "rs")]
     assert cells([name, str(batch), core_rate(build, batch), *ratios]) in README
+
+
+def test_published_ratios_to_raft_rs_with_batch_append_are_the_stored_ones():
+    row = BATCHING["n=3 batch=64 128 B"]
+    own, looped = (f"{row['rs']['median'] / row[build]['median']:.2f}" for build in "IL")
+    assert f"the last ratio is {own}" in README
+    assert f"{own} times its rate, and `ReadyLoop` {looped}" in " ".join(PERFORMANCE.split())
 
 
 def test_published_core_rates_are_the_stored_medians_rounded_to_two_digits():
