@@ -234,7 +234,9 @@ def test_leader_keeps_the_leadership_while_it_copies_its_on_disk_state_for_a_mem
         machines = await start(hosts, Stored, SHORT_LOG)
         term = hosts.group(1).term
         hosts.kill(3)
-        del machines[3]
+        down, restarted = machines.pop(3), Stored()
+        restarted.lines, restarted._saved = down.lines, down._saved
+        hosts.make_notebook = lambda: restarted
         await hosts.propose(1)
         await asyncio.sleep(3)
         await compact(hosts, machines)

@@ -11,7 +11,7 @@ from pathlib import Path
 import pyraft
 
 ROOT = Path(__file__).parents[3]
-LIBRARY = Path(pyraft.__file__).parents[2]
+LIBRARY = Path(pyraft.__file__).parents[1]
 
 
 @cache

@@ -67,7 +67,9 @@ def test_a_signal_handler_may_use_the_client_at_any_line_of_its_first_call(addre
     def attempt(line):
         client = connect(addresses=address)
         handler = client.close if closes else lambda: client.kv.get("key")
-        outcome, was_reached = interrupt(lambda: client.kv.get("key"), handler, line, "pyraft.service")
+        outcome, was_reached = interrupt(
+            lambda: client.kv.get("key"), handler, line, ("pyraft.service", "pyraft.util.loop")
+        )
         assert outcome == "value" or (closes and isinstance(outcome, NotServedError))
         client.close()
         return was_reached
