@@ -132,3 +132,15 @@ def test_leader_appends_no_change_before_it_has_applied_the_one_that_it_was_elec
     s.change(2, "v5")
     s.converge()
     assert s.checker.conf == ConfState((1, 2, 3, 4))
+
+
+@pytest.mark.parametrize("change", ["r2", "l2"], ids=["removal", "demotion"])
+def test_candidate_that_applies_the_loss_of_its_own_vote_does_not_become_the_leader(change):
+    s = led_by_1()
+    s.change(1, change)
+    settle(s, 2)
+    assert s.campaign(2) is None
+    s.handle(2)  # It applies the change while its requests are on their way.
+    settle(s)
+    assert not s.leads(2)
+    s.converge()
