@@ -298,8 +298,9 @@ def test_entries_are_split_into_appends_by_max_size_per_msg(limit: int, batches:
     assert [entries for _, entries, _ in appends(sent) if entries] == batches
 
 
-def test_a_probed_follower_gets_one_message_with_entries_at_a_time() -> None:
-    node = leader()
+@pytest.mark.parametrize("lazy_appends", [False, True])
+def test_a_probed_follower_gets_one_message_with_entries_at_a_time(lazy_appends: bool) -> None:
+    node = leader(lazy_appends=lazy_appends)
     node.raw.propose(b"x")
     assert appends(node.settle()) == []
     assert str(node.progress(2)) == "StateProbe match=0 next=1 paused inactive"

@@ -335,3 +335,7 @@ def test_message_header_matches_protobuf_for_short_and_long_varints(field: str, 
     data = codec.encode_message(message)
     assert codec.decode_message(data) == message
     assert data == to_pb(message).SerializeToString()
+
+
+def test_packed_ids_decode_like_repeated_ones() -> None:
+    assert codec.decode_conf_state(b"\x0a\x03\x01\xac\x02\x10\x04") == ConfState(voters=(1, 300), learners=(4,))
