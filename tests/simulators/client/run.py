@@ -11,7 +11,6 @@ from random import Random
 from typing import Final
 from unittest.mock import patch
 
-from examples.raftexample.api.feeds import Feed
 from examples.raftexample.cluster import Cluster, logger
 from pyraft.blocks import now
 from rafttest.host_sim.run import quiet
@@ -153,7 +152,7 @@ class _Run:
 
 @contextmanager
 def repeatable(seed: int) -> Iterator[None]:
-    """Seed the ids that a node draws. It keeps its watches in sets, which would wake them in the order of addresses."""
+    """Seed the ids that a node draws."""
     random, level = Random(f"{seed} ids"), logger.level
     logger.setLevel(logging.CRITICAL)
     try:
@@ -161,7 +160,6 @@ def repeatable(seed: int) -> Iterator[None]:
             one_run_at_a_time(),
             quiet(),
             patch.multiple("secrets", randbelow=random.randrange, randbits=random.getrandbits),
-            patch.object(Feed, "__hash__", lambda _: 0),
         ):
             yield
     finally:
