@@ -85,11 +85,12 @@ def test_pause_applying_delays_log_writes_when_storage_writes_are_synchronous() 
 
 
 @MODES
-def test_snapshot_is_not_written_or_restored_while_applying_is_paused(is_async: bool) -> None:
+@pytest.mark.parametrize("guard_ready", [True, False])
+def test_snapshot_is_not_written_or_restored_while_applying_is_paused(is_async: bool, guard_ready: bool) -> None:
     """A snapshot arrives while earlier committed entries are held back by `pause_applying`. Those entries must be
     applied before the snapshot is restored, so the snapshot has to wait too.
     """
-    lone = Lone(DurableApp(), is_async=is_async)
+    lone = Lone(DurableApp(), is_async=is_async, guard_ready=guard_ready)
     lone.app.is_slow = not is_async
     lone.append(b"a", commit=2)
     if not is_async:
