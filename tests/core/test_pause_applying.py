@@ -111,7 +111,8 @@ def test_snapshot_is_not_written_or_restored_while_applying_is_paused(is_async: 
     assert lone.app.state == [b"a", b"b", b"c"]
 
 
-def test_snapshot_write_waits_for_the_rest_of_a_partly_applied_batch() -> None:
+@pytest.mark.parametrize("guard_ready", [True, False])
+def test_snapshot_write_waits_for_the_rest_of_a_partly_applied_batch(guard_ready: bool) -> None:
     class OneAtATime(DurableApp):
         def apply(self, entries):
             super().apply(entries[:1])
@@ -123,7 +124,7 @@ def test_snapshot_write_waits_for_the_rest_of_a_partly_applied_batch() -> None:
             super().persist(write)
 
     state_at_the_write: list[bytes] = []
-    lone = Lone(OneAtATime(), is_async=True)
+    lone = Lone(OneAtATime(), is_async=True, guard_ready=guard_ready)
     lone.append(b"a", b"b", b"c", b"d", commit=5)
     while not lone.app.state:
         lone.loop.run(1)

@@ -35,6 +35,16 @@ def forget_history(directory):
         released.execute("DELETE FROM pyraft_saved WHERE id < 0")
 
 
+def test_state_whose_creation_was_interrupted_can_give_space_back(tmp_path):
+    (tmp_path / "state").mkdir()
+    with closing(sqlite3.connect(tmp_path / "state" / "state-0.db")) as creating:
+        creating.executescript("PRAGMA cache_size = 1; BEGIN; CREATE TABLE spilled AS SELECT zeroblob(100000)")
+        left = killed(tmp_path / "state", tmp_path / "killed")
+    assert (left / "state-0.db").stat().st_size > 0
+    with closing(Orders(left)) as orders:
+        assert orders.column("PRAGMA auto_vacuum") == [2]
+
+
 WRITES = [
     "BEGIN; REPLACE INTO main.ORDERS VALUES ('seed;'); COMMIT; -- the end",
     "DELETE FROM orders; INSERT INTO orders VALUES ('seed')",
