@@ -22,7 +22,7 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has 
 
 
 class Cache:
-    """Scheduler the unwritten end of one file into zeros when it is evicted, whatever was written there meanwhile."""
+    """Turns the unwritten end of one file into zeros when it is evicted, whatever was written there meanwhile."""
 
     path = None
 
@@ -174,6 +174,18 @@ def test_storage_survives_a_failed_checkpoint_of_its_very_first_start(home):
     path = home / "second" / "log"
     assert not path.exists(), "a file whose pages may be unwritten has not got its name"
     SqliteStorage(path, create=True).close()
+    with SqliteStorage(path) as storage:
+        assert storage.last_index() == 0
+
+
+def test_storage_in_a_file_without_a_mark_survives_the_failed_checkpoint_of_an_earlier_process(home, cache):
+    (home / "first").mkdir()
+    with closing(sqlite3.connect(home / "first" / "log")) as earlier:
+        earlier.executescript("PRAGMA journal_mode=WAL; CREATE TABLE gone (x); DROP TABLE gone")
+        path = shutil.copytree(home / "first", home / "second") / "log"
+    cache.fail_sync(path)
+    SqliteStorage(path, create=True).close()
+    cache.evict()
     with SqliteStorage(path) as storage:
         assert storage.last_index() == 0
 
