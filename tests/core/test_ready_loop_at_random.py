@@ -177,11 +177,11 @@ def test_nodes_store_their_hard_state_and_agree_on_entries_and_members_in_a_shor
 @pytest.mark.parametrize("seed", range(6))
 def test_applied_entries_survive_random_crashes_and_message_loss(seed: int, is_async: bool) -> None:
     group = RandomGroup(seed, is_async)
-    for _ in range(3000):
+    for _ in range(4500):
         group.step(is_calm=False)
     assert group.crashes > 5
     assert len(group.applied) > 20
-    assert group.reads > 10
+    assert group.reads > 20
     assert len(group.members) > 3
     before = group.applied[:]
     for _ in range(3000):

@@ -339,3 +339,8 @@ def test_message_header_matches_protobuf_for_short_and_long_varints(field: str, 
 
 def test_packed_ids_decode_like_repeated_ones() -> None:
     assert codec.decode_conf_state(b"\x0a\x03\x01\xac\x02\x10\x04") == ConfState(voters=(1, 300), learners=(4,))
+
+
+def test_entry_with_every_field_is_encoded_as_by_protobuf() -> None:
+    entry = Entry(EntryType.EntryConfChange, 2, 300, b"x")
+    assert codec.encode_entry(entry) == to_pb(entry).SerializeToString()
