@@ -226,21 +226,6 @@ class Reloading(Generic[T]):
             logger.log(level, "%s", text)
 
 
-class _RenewingContext(ssl.SSLContext):
-    """An SSL context that delegates each new connection to the most recently loaded context.
-
-    It needs no settings of its own, because asyncio, uvloop and sockets only ask it to wrap a connection.
-    """
-
-    contexts: Reloading[ssl.SSLContext]
-
-    def wrap_bio(self, *arguments: Any, **more: Any) -> ssl.SSLObject:
-        return self.contexts.current().wrap_bio(*arguments, **more)
-
-    def wrap_socket(self, *arguments: Any, **more: Any) -> ssl.SSLSocket:
-        return self.contexts.current().wrap_socket(*arguments, **more)
-
-
 def renewing_context(make: Callable[[], ssl.SSLContext], *paths: StrPath) -> ssl.SSLContext:
     """Return an SSL context that is rebuilt with `make()` when the files at `paths` change (see `Reloading`).
 
@@ -248,10 +233,20 @@ def renewing_context(make: Callable[[], ssl.SSLContext], *paths: StrPath) -> ssl
     because settings on the returned object have no effect.
     """
     contexts = Reloading(make, *paths)
+
+    # Defined here, because gevent may replace the base class after the import, and the old one's setters then recurse.
+    class Renewing(ssl.SSLContext):
+        """asyncio, uvloop and sockets only ask a context to wrap a connection, so it needs no other settings."""
+
+        def wrap_bio(self, *arguments: Any, **more: Any) -> ssl.SSLObject:
+            return contexts.current().wrap_bio(*arguments, **more)
+
+        def wrap_socket(self, *arguments: Any, **more: Any) -> ssl.SSLSocket:
+            return contexts.current().wrap_socket(*arguments, **more)
+
     first = contexts.current()
-    context = _RenewingContext(first.protocol)
+    context = Renewing(first.protocol)
     context.check_hostname, context.verify_mode = first.check_hostname, first.verify_mode
-    context.contexts = contexts
     return context
 
 

@@ -158,7 +158,6 @@ class Wire:
         if authority is not None:
             from pyraft.net.pem_files import Reloading, client_context  # `ctl` starts sooner without
 
-            # Not `renewing_context`: its class fails if gevent patches `ssl` after the import, as in a forked worker.
             self._trusted = Reloading(lambda: client_context(authority), authority).current
 
     async def send(

@@ -279,6 +279,34 @@ def test_no_call_fails_while_the_secret_is_rotated(tmp_path):
     run(scenario())
 
 
+LATE_PATCH = """
+import sys
+from pyraft.host import TlsFiles
+from pyraft.service import connect
+
+address, pem = sys.argv[1:]
+from gevent import monkey
+monkey.patch_all()
+with connect(None, address, tls=TlsFiles(pem, pem, pem)) as client:
+    client.kv.set("key", 2)
+"""
+
+
+@pytest.mark.slow
+def test_tls_files_work_if_gevent_patches_after_the_import(tmp_path):
+    pytest.importorskip("gevent")
+    (pem := tmp_path / "pem").touch(0o600)
+    pem.write_text(SECRET.credential())
+
+    async def scenario():
+        async with one_node(tmp_path) as (service, settings):
+            command = [sys.executable, "-W", "ignore", "-c", LATE_PATCH, settings.client_listen, pem]
+            await asyncio.to_thread(subprocess.run, command, check=True, timeout=50)
+            assert await service.kv.get("key") == 2
+
+    run(scenario())
+
+
 FORKING = """
 import os, pyraft.service
 client = pyraft.service.connect()
