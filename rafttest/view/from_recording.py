@@ -53,7 +53,8 @@ class _RecordingWatcher(Player):
         self.recorder = Recorder(self.timeline, self._look)
         self._refusal: list[str] = []
         """The lines of the error with which the next message was refused; empty if it was accepted."""
-        self._seen: tuple[int, Entry | None, list[Entry]] = (0, None, [])
+        self._below: tuple[int, Entry | None] = (0, None)
+        """Where the core's own entries began at the last look, and the remembered entry before them."""
         self._log = SharedLog(1)
 
     def watch(self) -> None:
@@ -137,10 +138,16 @@ class _RecordingWatcher(Player):
         except RaftError:
             return None
         tail = core.log.unstable
-        seen = (tail.base, self.entries.get(tail.base - 1), tail.entries)
-        if seen != self._seen:
-            self._seen = (*seen[:2], tail.entries.copy())
-            self._log = self._log_below(tail.base).then(tail.base, tail.entries)
+        below, last = (tail.base, self.entries.get(tail.base - 1)), self._log.last
+        # If an entry is unchanged, so are all entries before it.
+        if (
+            below == self._below
+            and tail.base <= last <= tail.last
+            and self._log.entry(last) == tail.entries[last - tail.base]
+        ):
+            self._log = self._log.then(last + 1, tail.entries[last + 1 - tail.base :])
+        else:
+            self._below, self._log = below, self._log_below(tail.base).then(tail.base, tail.entries)
         return state_of(core, self._log)
 
     def _log_below(self, base: int) -> SharedLog:

@@ -150,6 +150,24 @@ def test_timeline_of_a_recording_shows_each_received_message_separately_even_if_
     assert (last.role, shown(last.log)[-1], last.commit) == (Role.StateFollower, (2, 6), 6)
 
 
+def burst(folder: Path, count: int) -> Path:
+    """A follower that gets so many entries singly, and then two that replace the last one. It takes no Ready."""
+    node = RecordingNode(Config(id=2, storage=MemoryStorage(), logger=NullLogger()), folder, segment_bytes=1 << 24)
+    node.bootstrap([Peer(1), Peer(2), Peer(3)])
+    for index in range(4, 4 + count):
+        node.step(Message(MessageType.MsgApp, 2, 1, 2, 1 if index == 4 else 2, index - 1, entries(2, index, 1)))
+    node.step(Message(MessageType.MsgApp, 2, 3, 3, 2, index - 1, entries(3, index, 2)))
+    node.close()
+    (segment,) = folder.iterdir()
+    return segment
+
+
+def test_timeline_of_a_recording_shows_how_unsaved_entries_are_added_and_replaced(tmp_path: Path) -> None:
+    timeline = timeline_of_recording(burst(tmp_path, 2))
+    logs = [shown(event.state.log)[3:] for event in timeline.of_kind(Kind.RECEIVE)]
+    assert logs == [[(2, 4)], [(2, 4), (2, 5)], [(2, 4), (3, 5), (3, 6)]]
+
+
 def steps_of(work: Callable[[], object]) -> int:
     """How many lines of the viewer's modules run."""
     count = 0
@@ -172,12 +190,13 @@ def steps_of(work: Callable[[], object]) -> int:
 
 
 @pytest.mark.long
-def test_page_building_cost_grows_linearly_with_the_recording(tmp_path: Path) -> None:
+@pytest.mark.parametrize("record", [recorded, burst])
+def test_page_building_cost_grows_linearly_with_the_recording(tmp_path: Path, record) -> None:
     counts = []
     for rounds in (50, 100, 200):
         folder = tmp_path / str(rounds)
         folder.mkdir()
-        segment = recorded(folder, rounds)
+        segment = record(folder, rounds)
         counts.append(steps_of(lambda segment=segment: page(timeline_of_recording(segment))))  # type: ignore[misc]
     one, two, four = counts
     assert four - two <= 2.1 * (two - one), counts
