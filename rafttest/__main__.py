@@ -13,33 +13,39 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from pyraft.user_input import InputError
-from pyraft.util.command import run_command, what_is_missing
+from pyraft.util.command import run_command
 
-_COMMANDS: Final = ("replay", "compare", "sim", "sim-host", "sim-loop", "storage", "view")
+_COMMANDS: Final = {
+    "replay": "run traces or recordings and compare their outputs",
+    "compare": "run trace files through etcd/raft, the Go library",
+    "sim": "simulate clusters with faults and check every step",
+    "sim-host": "run real hosts with simulated faults",
+    "sim-loop": "run your own Ready loop with simulated faults",
+    "storage": "check a storage of your own",
+    "view": "show a trace, a seed or a recording in a browser",
+}
 
 
-def _parser(first: str) -> argparse.ArgumentParser:
-    """Build the parser for the command `first` only, to avoid needless imports. If `first` is unknown, add all
-    commands.
-    """
+def _parser(arguments: Sequence[str]) -> argparse.ArgumentParser:
+    """Import only the command that is asked for, since the simulators take longer to import than a replay takes."""
     parser = argparse.ArgumentParser(
         prog="rafttest", description="Test Raft clusters with traces, recordings and simulators."
     )
     commands = parser.add_subparsers(required=True, metavar="COMMAND")
-    for name in [first] if first in _COMMANDS else _COMMANDS:
-        try:
-            importlib.import_module(f"rafttest.cli.{name.replace('-', '_')}").add_parser(commands)
-        except ModuleNotFoundError as error:
-            if name == first:
-                raise
-            commands.add_parser(name, help=what_is_missing(error))
+    chosen = next((word for word in arguments if word in _COMMANDS), None)
+    for name, summary in _COMMANDS.items():
+        command = commands.add_parser(name, help=summary)
+        if name == chosen:
+            module = importlib.import_module(f"rafttest.cli.{name.replace('-', '_')}")
+            command.description = module.__doc__
+            module.configure(command)
     return parser
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run one command; return the exit code."""
     arguments = sys.argv[1:] if arguments is None else arguments
-    options = _parser(arguments[0] if arguments else "").parse_args(arguments)
+    options = _parser(arguments).parse_args(arguments)
     run: Callable[[argparse.Namespace], int] = options.run
     if isinstance(sys.stdout, io.TextIOWrapper):
         # Paths and traces may contain characters that the terminal cannot encode.

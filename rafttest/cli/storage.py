@@ -17,8 +17,7 @@ _DEFAULT_STATES = 20_000
 _DEFAULT_EXAMPLES = 100
 
 
-def add_parser(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    parser = commands.add_parser("storage", help="check a storage of your own", description=__doc__)
+def configure(parser: argparse.ArgumentParser) -> None:
     parser.set_defaults(run=run)
     add = parser.add_argument
     add(

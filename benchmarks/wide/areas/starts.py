@@ -17,6 +17,7 @@ _COMMANDS: Final = {
     "rafttest --help": ("rafttest", "--help"),
     "rafttest sim-loop --help": ("rafttest", "sim-loop", "--help"),
     "rafttest replay of one trace": ("rafttest", "replay", files("rafttest.trace") / "election.txt"),
+    "rafttest view of one trace": ("rafttest", "view", files("rafttest.trace") / "election.txt"),
     "rafttest replay tests/traces": ("rafttest", "replay", ROOT / "tests" / "traces"),
 }
 
