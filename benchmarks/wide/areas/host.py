@@ -58,8 +58,16 @@ async def _all(group: Group, count: int) -> None:
 
 
 async def _overload(group: Group, count: int) -> None:
-    replies = await asyncio.gather(*(group.propose(VALUE) for _ in range(count)), return_exceptions=True)
-    expect({type(reply) for reply in replies}, {bytes, NotServedError})
+    async def is_served() -> bool:
+        try:
+            await group.propose(VALUE)
+        except (
+            NotServedError
+        ):  # Dropped, as by a server: the collector would walk through every traceback that is kept.
+            return False
+        return True
+
+    expect(set(await asyncio.gather(*(is_served() for _ in range(count)))), {True, False})
 
 
 def _reads(group: Group, count: int) -> Awaitable[object]:

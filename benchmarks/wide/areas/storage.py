@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import closing
 from functools import partial
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any, Final
 
 from msgspec import msgpack
@@ -95,7 +96,8 @@ def _compact(open_log: Open, count: int) -> float:
 
 def _keep_snapshot(open_log: Open, kib: int) -> float:
     data = VALUE * 8 * kib
-    with closing(_filled(open_log, new_folder() / "log", 10)) as log:
+    # The files go at once. A virtual machine pays ten times as much for a page cache that it has never used.
+    with TemporaryDirectory(dir=Path.cwd()) as folder, closing(_filled(open_log, Path(folder, "log"), 10)) as log:
         watch = Stopwatch()
         log.keep_snapshot(10, ConfState([1]), data)
         return watch.per(kib)
