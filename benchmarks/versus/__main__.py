@@ -20,12 +20,12 @@ from benchmarks.versus.measuring import LATENCY_TIMES, by_cluster, job_of, measu
 from benchmarks.versus.ours import build_of, checkout_path, installed_build
 from benchmarks.versus.profile import profile, show_profile
 from benchmarks.versus.results import COLUMNS, LEGEND, Result, Run, Sample
-from benchmarks.versus.rows import BEFORE, FAILOVER, RESTART, ROWS, Load, Row, rows_beside_before
+from benchmarks.versus.rows import BEFORE, FAILOVER, ROWS, STARTS, Load, Row, rows_beside_before
 from benchmarks.versus.sides import Side, our_sides, peers
 from benchmarks.versus.terminal import progress, terminal_table
 
 RESULTS: Final = HERE / "results" / "versus.json"
-_ROUNDS: Final = 3
+_ROUNDS: Final = 5
 _SECONDS: Final = 2.5
 
 
@@ -37,12 +37,7 @@ def measure_rounds(
     names = dict.fromkeys(load.side for load in samples)
     clusters = [loads for name in names for loads in by_cluster([load for load in samples if load.side == name])]
     clusters.sort(key=lambda loads: loads[0].setup)  # those that are compared follow each other
-    schedule = [
-        loads
-        for turn in range(options.rounds)
-        for loads in clusters[:: -1 if turn % 2 else 1]
-        if turn == 0 or not loads[0].default_snapshots  # Those take minutes, so they run once.
-    ]
+    schedule = [loads for turn in range(options.rounds) for loads in clusters[:: -1 if turn % 2 else 1]]
     with progress(console) as bar:
         task = bar.add_task("", total=sum(map(len, schedule)))
 
@@ -95,10 +90,10 @@ def compare(console: Console, every: Mapping[str, Side], rows: Sequence[Row], op
 
 
 def chosen_loads(rows: Sequence[Row], options: argparse.Namespace) -> list[Load]:
-    """Return the loads that will run. A profile has no peer, failover or restart, and runs each job once."""
+    """Return the loads that will run. A profile has no peer, failover or start, and runs each job once."""
     loads = list(dict.fromkeys(load for row in rows for load in (row.ours, row.theirs)))
     if options.profile:
-        ours = [load for load in loads if load.side not in peers() and load.kind not in (FAILOVER, RESTART)]
+        ours = [load for load in loads if load.side not in peers() and load.kind not in (FAILOVER, *STARTS)]
         return list({(load.side, load.setup, job_of(load, options.seconds)): load for load in ours}.values())
     return loads
 

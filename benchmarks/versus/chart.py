@@ -11,7 +11,7 @@ from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 
 from benchmarks.versus.results import Result, Run
-from benchmarks.versus.rows import DELETE, FAILOVER, RESTART, Load
+from benchmarks.versus.rows import DELETE, FAILOVER, STARTS, Load
 
 _PANELS: Final = {
     ("raftexample", "etcd"): ("raftexample, the key-value store, beside etcd", "#1b6ca8"),
@@ -59,19 +59,21 @@ def _sides(result: Result) -> tuple[str, str]:
 
 def _draw(axes: Axes, results: list[Result], title: str, colour: str) -> None:
     for place, one in enumerate(results):
-        length = min(one.times_as_good, _LONGEST)
+        ratio = one.times_as_good
+        length, lowest, highest = (min(figure, _LONGEST) for figure in ratio)
         axes.barh(place, length, height=0.68, color=colour)
-        if one.times_as_good > _LONGEST:
+        axes.plot((lowest, highest), (place, place), color="black", linewidth=0.8, marker="|", markersize=5)
+        if ratio.median > _LONGEST:
             axes.plot(length, place, marker=9, markersize=12, color=colour)  # 9: an arrow with its base at the point
-        text = f"{one.times_as_good:.2f}"
-        axes.annotate(text, (max(length, 1), place), (14, 0), textcoords="offset points", va="center", fontsize=9)
+        end = (max(highest, 1), place)
+        axes.annotate(str(ratio), end, (14, 0), textcoords="offset points", va="center", fontsize=8)
         figures = " / ".join(one.shown()) + (" ms" if one.row.ours.is_time else " a second")
         axes.text(1.01, place, figures, transform=axes.get_yaxis_transform(), va="center", fontsize=8, color=_GREY)
     axes.text(1.01, 1.02, "ours / theirs", transform=axes.transAxes, fontsize=8, color=_GREY)
     axes.axvline(1.0, color="black", linewidth=1)
     axes.set_yticks(range(len(results)), [_name(one.row.ours) for one in results], fontsize=9)
     axes.set_ylim(len(results) - 0.4, -0.6)
-    axes.set_xlim(0, _LONGEST + 0.45)
+    axes.set_xlim(0, _LONGEST + 1.2)
     axes.set_xticks(range(int(_LONGEST) + 1))
     axes.tick_params(axis="y", length=0)
     axes.spines[["top", "right"]].set_visible(False)
@@ -81,7 +83,7 @@ def _draw(axes: Axes, results: list[Result], title: str, colour: str) -> None:
 def _name(load: Load) -> str:
     if load.kind == FAILOVER:
         return "next write after kill -9 of the leader"
-    if load.rate or load.kind == RESTART:
+    if load.rate or load.kind in STARTS:
         return load.label
     plural = "" if load.clients == 1 else "s"
     if load.kind not in _KINDS:
@@ -96,5 +98,8 @@ def _caption(run: Run, panels: dict[tuple[str, str], list[Result]]) -> str:
     titles = "; ".join(
         run.sides[name] for name in dict.fromkeys(load.side for r in rows for load in (r.ours, r.theirs))
     )
-    setup = "Three nodes on one machine, each syncing its log; medians. Latencies are with forced snapshots."
+    setup = (
+        "Three nodes on one machine, each syncing its log. A bar is the median round, and its line spans the lowest "
+        "and the highest. Latencies are with forced snapshots."
+    )
     return f"{setup} {run.where} Builds: {titles}."

@@ -10,12 +10,13 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 from itertools import groupby
 from pathlib import Path
+from statistics import median
 from typing import Final
 
 from benchmarks.versus.cluster import Cluster, ClusterError, Command, Place
 from benchmarks.versus.results import Sample
-from benchmarks.versus.rows import CALLS, COSTS, DELETE, FAILOVER, FLEET, GRANT, RESTART, Load
-from benchmarks.versus.sides import Answer, Job, Side, client_address
+from benchmarks.versus.rows import CALLS, COSTS, CTL, DELETE, FAILOVER, FLEET, GRANT, RESTART, Load
+from benchmarks.versus.sides import Answer, Job, Side, client_address, output_of
 
 LATENCY_TIMES: Final = 6
 """A latency is measured so many times as long as a rate."""
@@ -29,6 +30,7 @@ _FILLED_KEY: Final = "many-0"
 """One of the keys that the job `fill` writes."""
 _RESTART_SECONDS: Final = 30.0
 _POLL_SECONDS: Final = 0.005
+_CTL_CALLS: Final = 9
 
 
 def by_cluster(loads: Sequence[Load]) -> list[list[Load]]:
@@ -75,7 +77,7 @@ def measure(side: Side, loads: Sequence[Load], seconds: float, step: Callable[[s
             step(f"{load.side}: {load.label}")
             job = job_of(load, seconds)
             if job not in answers:
-                run = {FAILOVER: _failover, RESTART: _restart}.get(load.kind, steady)
+                run = {FAILOVER: _failover, RESTART: _restart, CTL: _ctl}.get(load.kind, steady)
                 answers[job] = run(side, cluster, load, job)
             answer = answers[job]
             figure = answer["microseconds" if load.kind in COSTS else load.kind if load.is_time else "a_second"]
@@ -142,6 +144,19 @@ def _restart(side: Side, cluster: Cluster, load: Load, job: Job) -> Answer:
         cluster.check()
         time.sleep(_POLL_SECONDS)
     raise ClusterError(f"{load.side}: a restarted node has served no key within {_RESTART_SECONDS:.0f} s")
+
+
+def _ctl(side: Side, cluster: Cluster, load: Load, job: Job) -> Answer:
+    """Time some runs of the command line client, which reads a key at the leader."""
+    assert side.ctl is not None
+    ctl, leader = side.ctl(), cluster.places[cluster.leader(side.nodes.leader)]
+    times = []
+    for _ in range(_CTL_CALLS):
+        began = time.monotonic()
+        if len(output_of(ctl, "--endpoints", client_address(leader), "get", _FILLED_KEY)) < load.value_bytes:
+            raise ClusterError(f"{load.side}: ctl has not printed the value")
+        times.append(time.monotonic() - began)
+    return {CTL: 1000 * median(times)}
 
 
 def _run_job(side: Side, load: Load, place: Place, job: Job) -> Answer:

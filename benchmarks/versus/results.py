@@ -9,14 +9,15 @@ from pathlib import Path
 from statistics import median
 from typing import Any, Final
 
+from benchmarks.ratios import Ratio
 from benchmarks.table import markdown
 from benchmarks.versus.rows import Load, Row
 
-COLUMNS: Final = (
-    *("ours / theirs: load", "unit", "ours", "theirs", "ratio", "by round"),
-    *("target", "", "our µs", "their µs"),
+COLUMNS: Final = ("ours / theirs: load", "unit", "ours", "theirs", "ratio", "target", "", "our µs", "their µs")
+LEGEND: Final = (
+    "Requests a second or a time, and processor time of three nodes for one request; medians. "
+    "A ratio stands with its lowest and highest round."
 )
-LEGEND: Final = "Requests a second or a time, and processor time of three nodes for one request; medians."
 
 
 @dataclass(frozen=True)
@@ -40,35 +41,34 @@ class Result:
     theirs: Sequence[Sample]
 
     @property
-    def medians(self) -> tuple[float, float]:
-        """Our figure and theirs."""
-        return median(one.figure for one in self.ours), median(one.figure for one in self.theirs)
+    def _figures(self) -> list[list[float]]:
+        return [[one.figure for one in side] for side in (self.ours, self.theirs)]
 
     @property
-    def ratio(self) -> float:
+    def ratio(self) -> Ratio:
         """Our figure divided by theirs."""
-        return _divide(*self.medians)
+        return Ratio.of(*self._figures)
 
     @property
-    def times_as_good(self) -> float:
+    def times_as_good(self) -> Ratio:
         """The ratio for a rate and its inverse for a time, so that more is always better."""
-        return _divide(1, self.ratio) if self.row.ours.is_time else self.ratio
+        return Ratio.of(*reversed(self._figures)) if self.row.ours.is_time else self.ratio
 
     @property
     def is_kept(self) -> bool:
         """True if the ratio meets the target, or the row has none."""
         if self.row.target is None:
             return True
-        return self.ratio <= self.row.target if self.row.ours.is_time else self.ratio >= self.row.target
+        ratio = self.ratio.median
+        return ratio <= self.row.target if self.row.ours.is_time else ratio >= self.row.target
 
     def shown(self) -> list[str]:
         """Return the medians as text."""
-        return [f"{figure:,.{int(self.row.ours.is_time and figure < 100)}f}" for figure in self.medians]
+        return [f"{figure:,.{int(self.row.ours.is_time and figure < 100)}f}" for figure in map(median, self._figures)]
 
     def cells(self) -> list[str]:
         """Return its line of the table."""
         unit, bound = self.row.ours.unit, "≤" if self.row.ours.is_time else "≥"
-        rounds = (_divide(one.figure, other.figure) for one, other in zip(self.ours, self.theirs, strict=True))
         costs = (
             [one.microseconds for one in side if one.microseconds is not None] for side in (self.ours, self.theirs)
         )
@@ -76,7 +76,7 @@ class Result:
         if self.row.target is not None:
             verdict = (f"{bound} {self.row.target:.2f}", "kept" if self.is_kept else "MISSED")
         return [
-            *(self.row.label, unit, *self.shown(), f"{self.ratio:.2f}", " ".join(f"{one:.2f}" for one in rounds)),
+            *(self.row.label, unit, *self.shown(), str(self.ratio)),
             *verdict,
             *(f"{median(side):,.0f}" if side else "" for side in costs),
         ]
@@ -129,7 +129,3 @@ def _without_target(cells: Sequence[str]) -> list[str]:
 def _result(found: dict[str, Any]) -> Result:
     row = Row(Load(**found["row"]["ours"]), Load(**found["row"]["theirs"]), found["row"]["target"])
     return Result(row, [Sample(**one) for one in found["ours"]], [Sample(**one) for one in found["theirs"]])
-
-
-def _divide(one: float, other: float) -> float:
-    return one / (other or 1)

@@ -12,6 +12,9 @@ FAILOVER: Final = "failover"
 """A kind of load: the leader is killed. Its figure is the time until a write is acknowledged."""
 RESTART: Final = "restart"
 """A kind of load: a follower is stopped. Its figure is the time from its next start until it serves a read."""
+CTL: Final = "ctl"
+"""A kind of load: the store's command line client reads a key. Its figure is the time of that process."""
+STARTS: Final = (RESTART, CTL)
 DELETE: Final = "delete"
 """A kind of load that uses up the cluster's keys."""
 GRANT: Final = "grant"
@@ -33,6 +36,7 @@ CALLS: Final = {"call_get": "get", "call_put": "put", "call_items": "items of {k
 BEFORE: Final = " before"
 """Ends the name of a side of ours that runs another checkout."""
 _KEYS: Final = 50_000
+_FEW_KEYS: Final = 500
 _LISTED_KEYS: Final = 20_000
 
 
@@ -66,7 +70,7 @@ class Load:
     @property
     def is_time(self) -> bool:
         """True if its figure is a time, and less is better; otherwise it is in requests a second."""
-        return self.is_cost or self.kind in (*PERCENTILES, FAILOVER, RESTART)
+        return self.is_cost or self.kind in (*PERCENTILES, FAILOVER, *STARTS)
 
     @property
     def unit(self) -> str:
@@ -76,7 +80,7 @@ class Load:
     @property
     def setup(self) -> tuple[int, bool, bool, bool]:
         """What the loads of a side must have in common to share a cluster."""
-        needs_untouched_cluster = self.kind in (RESTART, DELETE)  # no forced snapshots, and no killed node
+        needs_untouched_cluster = self.kind in (*STARTS, DELETE)  # no forced snapshots, and no killed node
         return self.keys, self.default_snapshots, needs_untouched_cluster, self.is_cost
 
     @property
@@ -95,6 +99,8 @@ class Load:
             return "kill -9 to the next write"
         if self.kind == RESTART:
             return f"restart with {self.keys:,} keys"
+        if self.kind == CTL:
+            return "ctl get"
         if self.rate:
             snapshots = ", default snapshots" if self.default_snapshots else ""
             return f"{self.kind} at {self.rate:,} writes a second{snapshots}"
@@ -159,6 +165,8 @@ ROWS: Final = (
     *_latencies("raftexample", "etcd", 1000, {}, default_snapshots=True),
     *_rows("raftexample", "etcd", FAILOVER, {1: 1.0}, keys=_KEYS),
     *_rows("raftexample", "etcd", RESTART, {1: None}, keys=_KEYS),
+    *_rows("raftexample", "etcd", RESTART, {1: None}, keys=_FEW_KEYS),
+    *_rows("raftexample", "etcd", CTL, {1: None}, keys=_FEW_KEYS),
     _cost("expire", batch=10_000, leases=1),
     _cost("expire", batch=10_000, leases=1000),
     _cost("delete_prefix", batch=1000),

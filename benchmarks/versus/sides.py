@@ -67,13 +67,15 @@ class Side:
     """Asks a node of ours for its `Host.figures`."""
     has_key: Callable[[Place, str], bool] = lambda *_: False
     """Asks a store's node by a linearizable read. May raise OSError in place of returning False."""
-    client: str = ""
-    """The Go module in `benchmarks/peers` that `load` runs, if any."""
+    ctl: Callable[[], Command] | None = None
+    """A store's command line client, which takes `--endpoints ADDRESS get KEY`."""
+    clients: tuple[str, ...] = ()
+    """The Go modules in `benchmarks/peers` that `load` and `ctl` run."""
 
     def build(self) -> None:
-        """Build its client and its nodes. Raises NotBuiltError."""
-        if self.client:
-            builds.go_peer(self.client)
+        """Build its clients and its nodes. Raises NotBuiltError."""
+        for client in self.clients:
+            builds.go_peer(client)
         self.nodes.build()
 
 
@@ -127,16 +129,20 @@ def _metrics(place: Place) -> Mapping[str, int]:
     return cast(Mapping[str, int], ask(place.client, "/figures"))
 
 
+def output_of(client: Command, *arguments: str, seconds: float = 0) -> bytes:
+    """Run a client that needs about so many `seconds`, and return what it prints. Raises ClusterError."""
+    command, environment = [*client.arguments, *arguments], {**os.environ, **client.environment}
+    try:
+        limit = seconds + _TIMEOUT_SECONDS
+        return subprocess.run(command, env=environment, capture_output=True, timeout=limit, check=True).stdout
+    except subprocess.SubprocessError as error:
+        raise ClusterError(f"the client has failed: {repr(getattr(error, 'stderr', error))[-500:]}") from None
+
+
 def _by_client(program: Callable[[], Command]) -> Callable[[Place, Job], Answer]:
     def load(place: Place, job: Job) -> Answer:
-        client = program()
-        command = [*client.arguments, client_address(place), json.dumps(asdict(job))]
-        environment, seconds = {**os.environ, **client.environment}, job.seconds + _TIMEOUT_SECONDS
-        try:
-            done = subprocess.run(command, env=environment, capture_output=True, timeout=seconds, check=True)
-        except subprocess.SubprocessError as error:
-            raise ClusterError(f"the client has failed: {repr(getattr(error, 'stderr', error))[-500:]}") from None
-        return cast(Answer, json.loads(done.stdout))
+        printed = output_of(program(), client_address(place), json.dumps(asdict(job)), seconds=job.seconds)
+        return cast(Answer, json.loads(printed))
 
     return load
 
@@ -176,7 +182,8 @@ def our_sides(build: Build) -> dict[str, Side]:
         make_snapshot=_make_snapshot,
         figures=store.figures,
         has_key=lambda place, key: bool(ask(place.client, f"/{key}")),
-        client="http_client",
+        ctl=lambda: build.command("raftexample_node.py", "ctl"),
+        clients=("http_client",),
     )
     return {
         "raftexample": raftexample,
@@ -197,6 +204,8 @@ def peers() -> dict[str, Side]:
         snapshots=_counter("/metrics", "etcd_debugging_snap_save_total_duration_seconds_count"),
         flags_for_keys=lambda writes: (f"--snapshot-count={writes}",),
         has_key=has_key,
+        ctl=_go_program("etcdctl"),
+        clients=("etcdctl",),
     )
     return {
         "etcd": etcd,

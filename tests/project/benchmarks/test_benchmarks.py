@@ -217,7 +217,11 @@ class TestAMeasurement:
 
 
 class TestTheTable:
-    def test_table_shows_ratios_of_medians_and_their_geometric_mean(self) -> None:
+    def test_ratio_is_that_of_the_median_round_even_if_the_machine_changes_its_speed(self) -> None:
+        measured = RowResult(Row("cluster", "n=1", {}), {"I": Timing([1, 9, 9]), "go37": Timing([2, 3, 18])})
+        assert measured.ratio("I", "go37") == 2
+
+    def test_table_shows_median_ratios_and_their_geometric_mean(self) -> None:
         results = [
             result("cluster", "n=1", {"I": 2000.0, "go37": 4000.0}),
             result("cluster", "n=3", {"I": 8000.0, "go37": 4000.0}),

@@ -22,7 +22,7 @@ from benchmarks.versus.nodes import key_loads
 from benchmarks.versus.ours import Build
 from benchmarks.versus.profile import package_shares, read_stacks, shares
 from benchmarks.versus.results import Result, Run, Sample
-from benchmarks.versus.rows import DELETE, FAILOVER, GRANT, PERCENTILES, RESTART, ROWS, Load
+from benchmarks.versus.rows import CTL, DELETE, FAILOVER, GRANT, PERCENTILES, RESTART, ROWS, Load
 from benchmarks.versus.sides import Side, client_address, our_sides, peers
 from pyraft import COMPILED
 
@@ -60,29 +60,29 @@ def results(tmp_path, monkeypatch):
     return versus.RESULTS
 
 
-def test_result_row_shows_the_ratio_of_medians_and_the_ratio_of_each_round():
+def test_result_row_shows_the_median_of_the_ratios_with_the_lowest_and_the_highest_round():
     ours = [Sample(1000, 5), Sample(1100, 7), Sample(3000, 9)]
     theirs = [Sample(1000, 1), Sample(500, 2), Sample(2000, 3)]
     result = Result(row_of("dragonboat: propose 16"), ours, theirs)
-    assert result.cells()[1:] == ["/s", "1,100", "1,000", "1.10", "1.00 2.20 1.50", "≥ 1.60", "MISSED", "7", "2"]
-    assert result.times_as_good == 1.1
+    assert result.cells()[1:] == ["/s", "1,100", "1,000", "1.50 (1.00 to 2.20)", "≥ 1.60", "MISSED", "7", "2"]
+    assert result.times_as_good == (1.5, 1, 2.2)
 
 
 def test_lower_figure_counts_as_better_in_a_row_that_measures_time():
     row, short, long = row_of("to the next write"), [Sample(50)], [Sample(1000)]
-    assert Result(row, short, long).cells()[1:] == ["ms", "50.0", "1,000", "0.05", "0.05", "≤ 1.00", "kept", "", ""]
-    assert Result(row, short, long).times_as_good == 20
+    cells = Result(row, short, long).cells()
+    assert cells[1:] == ["ms", "50.0", "1,000", "0.05 (0.05 to 0.05)", "≤ 1.00", "kept", "", ""]
+    assert Result(row, short, long).times_as_good.median == 20
     assert not Result(row, long, short).is_kept
 
 
 def test_cost_is_a_time_in_microseconds_and_the_goal_is_half_of_etcds():
     row = row_of("cost of expiring 10,000 keys, 10 to a lease")
-    assert Result(row, [Sample(400)], [Sample(1000)]).cells()[1:8] == [
+    assert Result(row, [Sample(400)], [Sample(1000)]).cells()[1:7] == [
         "µs",
         "400",
         "1,000",
-        "0.40",
-        "0.40",
+        "0.40 (0.40 to 0.40)",
         "≤ 0.50",
         "kept",
     ]
@@ -108,7 +108,7 @@ def test_installed_flag_runs_our_nodes_on_that_install_and_compiles_nothing(resu
     monkeypatch.setattr(Side, "build", lambda _: None)
     monkeypatch.setattr(builds, "fast", lambda: tmp_path / "fast")
     assert main(["--match", "cost of", "--installed", str(tmp_path)]) == 0
-    assert [path.startswith(str(tmp_path)) for path in paths] == [True] * 3
+    assert [path.startswith(str(tmp_path)) for path in paths] == [True] * 5
     assert checkouts == []
 
 
@@ -189,7 +189,7 @@ def test_chart_is_drawn_from_the_stored_results_alone(results):
     assert ElementTree.fromstring(picture).tag.endswith("svg")
     assert all(text in picture for text in ("abacus", "raftexample-1.0", "etcd-1.0", "dragonboat-1.0"))
     assert "hashicorp" not in picture
-    assert picture.count("<!-- 8.00 -->") == 11  # the nine percentiles with forced snapshots, the kill and the restart
+    assert picture.count("<!-- 8.00 (8.00 to 8.00) -->") == 13  # nine percentiles, the kill, two restarts and ctl
     assert "only counts" in picture
 
 
@@ -233,8 +233,8 @@ def test_benchmark_against_a_baseline_checkout_alternates_both_and_checks_no_tar
     assert main(["--before", str(tmp_path)]) == 0
     assert checkouts == [ROOT, tmp_path]
     assert order[:4] == ["raftexample", "raftexample before", "host", "host before"]
-    later = order[-(len(order) - 2) // 3 :]  # The two clusters with default snapshots run in the first round alone.
-    assert order[-2 * len(later) : -len(later)] == later[::-1]
+    first = order[: len(order) // 5]
+    assert order == (first + first[::-1]) * 2 + first
     printed = capsys.readouterr().out
     assert re.search(r"host / host before: propose 16 \W+s\W+100\W+200\W+0\.50", printed)
     assert not re.search("kept|MISSED", printed)
@@ -249,9 +249,7 @@ def test_partial_run_is_stored_only_in_the_output_directory(results, checkouts, 
     assert not results.exists()
 
 
-def test_latency_with_default_snapshot_settings_is_measured_in_one_round_of_180_seconds(
-    results, checkouts, monkeypatch
-):
+def test_latency_with_default_snapshot_settings_is_measured_in_rounds_of_180_seconds(results, checkouts, monkeypatch):
     lengths = []
 
     def measure(side, loads, seconds, step):
@@ -260,8 +258,8 @@ def test_latency_with_default_snapshot_settings_is_measured_in_one_round_of_180_
 
     monkeypatch.setattr(versus, "measure", measure)
     monkeypatch.setattr(Side, "build", lambda _: None)
-    assert main(["--match", "p99 at 1,000"]) == 0
-    assert lengths == [15, 15, 180, 180, 15, 15, 15, 15]
+    assert main(["--match", "p99 at 1,000", "--rounds", "2"]) == 0
+    assert lengths == [15, 15, 180, 180, 180, 180, 15, 15]
 
 
 def test_command_exits_with_0_for_a_missed_speed_target_and_with_1_for_a_failed_measurement(
@@ -445,6 +443,19 @@ def test_restart_is_timed_until_a_new_process_of_a_follower_serves_a_key():
     load = Load("raftexample", RESTART, 1, keys=1)
     assert measure(replace(store, load=fill, has_key=has_key), [load], 0.05, lambda _: None)[load].figure > 0
     assert (answers[0], answers[-1]) == (None, (True, True))  # no answer while it starts
+
+
+@pytest.mark.long
+@needs_nodes
+def test_ctl_is_timed_only_if_it_prints_the_whole_value():
+    def fill(place, _):
+        ask(place.client, "/-/txn", {"do": [{"put": "many-0", "value": "12345678"}]})
+        return {"requests": 1}
+
+    side, load = replace(as_imported_here("raftexample"), load=fill), Load("raftexample", CTL, 1, 8, keys=1)
+    assert measure(side, [load], 0.05, lambda _: None)[load].figure > 0
+    with pytest.raises(ClusterError, match="has not printed the value"):
+        measure(side, [replace(load, value_bytes=20)], 0.05, lambda _: None)
 
 
 @pytest.mark.slow

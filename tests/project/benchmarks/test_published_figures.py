@@ -88,4 +88,4 @@ def test_readme_chart_shows_the_stored_speed_ratios_to_etcd_and_dragonboat(load)
     callers = ("1", "256") if "etcd" in load else ("1", "256", "1,024")
     labels = "|".join(re.findall(r"<!-- (.*) -->", chart))  # Matplotlib names each text in a comment.
     for one in (VERSUS[f"{load} {count}"] for count in callers):
-        assert f"|{one.ratio:.2f}|{' / '.join(one.shown()[:2])} a second|" in labels
+        assert f"|{one.ratio}|{' / '.join(one.shown()[:2])} a second|" in labels
