@@ -122,6 +122,18 @@ def test_backfill_of_a_default_beside_an_unknown_field_is_stored_or_refused(kind
         assert result == {"a": {"count": 1, "extra": "EUR"} | ({} if removed else {"fax": ""})}
 
 
+@pytest.mark.parametrize("kind", ["model", "pydantic dataclass"])
+def test_record_that_lacks_a_default_moves_over_one_that_differs_only_in_an_unknown_field(kind):
+    table = Table("t/", with_factory(kind, str, str))
+
+    async def move(tx):
+        tx.set(table, "b", await tx.get(table, "a"))
+        tx.delete(table, "a")
+
+    stored = {"a": {"count": 1, "iban": "DE"}, "b": {"count": 1, "iban": "FR"}}
+    assert outcome(move, stored) == {"b": stored["a"]}
+
+
 @pytest.mark.parametrize("writes", [1, 2])
 @pytest.mark.parametrize("kind", ["model", "pydantic dataclass"])
 def test_update_adds_no_default_to_what_may_be_another_class_of_a_newer_union(kind, writes):
