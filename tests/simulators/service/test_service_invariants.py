@@ -24,7 +24,7 @@ from pyraft.service.store import snapshot
 from pyraft.service.store.state import StoreState
 from pyraft.service.store.watch_feeds import Feeds
 from pyraft.service.tables import contention
-from pyraft.service.tables.attempt import Attempt, HotName
+from pyraft.service.tables.attempt import Attempt
 from tests.simulators.service import test_failure_invariants
 from tests.simulators.service.invariants import INVARIANTS, Checker
 from tests.simulators.service.run import ServiceRun, simulate, simulate_reports, simulate_rivals, simulate_store
@@ -230,8 +230,17 @@ def after_an_unknown_outcome(patch, react):
     patch.setattr(Attempt, "commit", committing)
 
 
-def unknown_outcome_counts_as_a_conflict(patch):
-    after_an_unknown_outcome(patch, lambda attempt: setattr(attempt, "conflict", HotName(True, "", "")))
+def commit_is_sent_until_it_is_answered(patch):
+    commit = Attempt.commit
+
+    async def committing(self, *arguments):
+        while True:
+            try:
+                return await commit(self, *arguments)
+            except NotServedError:
+                await asyncio.sleep(0.1)
+
+    patch.setattr(Attempt, "commit", committing)
 
 
 def unknown_outcome_counts_as_no_effect(patch):
@@ -340,7 +349,7 @@ BUGS = [
     ("P17", ranges_are_not_checked, contends),
     ("P18", reads_are_checked_only_at_the_commit, contends),
     ("P18", changes_after_many_reads_count_for_nothing, contends),
-    ("P19", unknown_outcome_counts_as_a_conflict, loses_answers),
+    ("P19", commit_is_sent_until_it_is_answered, loses_answers),
     ("P20", commit_leaves_out_deletions, contends),
     ("P21", unknown_outcome_counts_as_no_effect, loses_answers),
     ("P22", unknown_outcome_counts_as_a_commit, loses_answers),
