@@ -301,8 +301,7 @@ class TestLoss:
             async def serve(_wire: Wire, _lane: Lane) -> None:
                 await asyncio.sleep(20)  # reads nothing
 
-            # Only the stall may end the connection, not a missing ping.
-            limits = replace(QUICK, ping_seconds=60)
+            limits = replace(QUICK, ping_seconds=60, write_seconds=60)  # The connection stays, however slow we are.
             async with hosts(1, 2, limits=limits) as (one, two), stand_in(serve, node=3) as address:
                 one.meet(3, address)
                 await until(lambda: one.connected(3))
@@ -319,7 +318,25 @@ class TestLoss:
                 assert status.queued_bytes <= QUICK.queued_bytes
                 assert fits - 1 <= status.queued_messages <= 50
                 assert status.dropped > 0
-                await until(lambda: one.transport.peers()[3].queued_messages == 0)  # given up: too slow
+
+        run(test())
+
+    @pytest.mark.slow
+    def test_peer_that_reads_nothing_loses_its_connection_and_its_queue(self, caplog) -> None:
+        async def test() -> None:
+            async def serve(_wire: Wire, _lane: Lane) -> None:
+                await asyncio.sleep(20)  # reads nothing
+
+            def is_given_up() -> bool:
+                one.send(0, append(1, 3, 60_000))
+                return "has read nothing" in caplog.text
+
+            # Only the stall may end the connection, not a missing ping.
+            limits = replace(QUICK, ping_seconds=60)
+            async with hosts(1, limits=limits) as (one,), stand_in(serve, node=3) as address:
+                one.meet(3, address)
+                await until(is_given_up)
+                await until(lambda: one.transport.peers()[3].queued_messages == 0)
                 assert (0, 3) in one.unreachable
 
         run(test())
