@@ -48,7 +48,7 @@ def uses() -> Iterator[Use]:
     for name, item, size, make in (
         ("an append", "entry", 20, _append),
         ("a long entry", "KiB", 100, _long_entry),
-        ("a snapshot", "KiB", 1000, _snapshot),
+        ("a snapshot", "KiB", 20_000, _snapshot),  # Neither size fits the processor's cache.
     ):
         load = partial(_convert, make)
         writing = Baseline("protobuf", partial(load, to_pb, raft_pb2.Message.SerializeToString), is_peer=True)

@@ -167,7 +167,7 @@ def uses() -> Iterator[Use]:
         ("a write", "follower", 4, _followers),
         ("a transfer of leadership", "follower", 4, partial(_new_leaders, by_transfer=True)),
         ("an election", "follower", 4, partial(_new_leaders, by_transfer=False)),
-        ("a tick of idle groups", "group", 100, _idle_groups),
+        ("a tick of idle groups", "group", 1000, _idle_groups),  # Neither size fits the processor's cache.
         ("status", "follower", 4, _status),
         ("a write after a long log", "write", 10_000, _after_long_log),
         ("a burst at the leader", "write", 1500, partial(_burst, 1)),
