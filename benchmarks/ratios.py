@@ -1,4 +1,4 @@
-"""The ratio of two systems that took turns, as every table and page gives it."""
+"""The ratio of two systems that took turns."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ class Ratio(NamedTuple):
 
     @staticmethod
     def of(dividends: Iterable[float], divisors: Iterable[float]) -> Ratio:
-        """Divide the figures round by round, as far as both go. A divisor of 0 counts as 1."""
-        rounds = [one / (other or 1) for one, other in zip(dividends, divisors, strict=False)]
+        """Divide the figures round by round. A divisor of 0 counts as 1."""
+        rounds = [one / (other or 1) for one, other in zip(dividends, divisors, strict=True)]
         return Ratio(median(rounds), min(rounds), max(rounds))
 
     def __str__(self) -> str:

@@ -61,9 +61,7 @@ async def _overload(group: Group, count: int) -> None:
     async def is_served() -> bool:
         try:
             await group.propose(VALUE)
-        except (
-            NotServedError
-        ):  # Dropped, as by a server: the collector would walk through every traceback that is kept.
+        except NotServedError:  # Dropped, as by a server: the collector walks every traceback that is kept.
             return False
         return True
 

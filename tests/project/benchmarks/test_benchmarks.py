@@ -221,6 +221,10 @@ class TestTheTable:
         measured = RowResult(Row("cluster", "n=1", {}), {"I": Timing([1, 9, 9]), "go37": Timing([2, 3, 18])})
         assert measured.ratio("I", "go37") == 2
 
+    def test_engine_that_fails_after_some_rounds_has_no_ratio(self) -> None:
+        timings = {"I": Timing([1], failure="it has ended"), "go37": Timing([2, 3, 18])}
+        assert RowResult(Row("cluster", "n=1", {}), timings).ratio("I", "go37") is None
+
     def test_table_shows_median_ratios_and_their_geometric_mean(self) -> None:
         results = [
             result("cluster", "n=1", {"I": 2000.0, "go37": 4000.0}),

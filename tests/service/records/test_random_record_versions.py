@@ -211,15 +211,14 @@ class Application:
             assert isinstance(refusal, UnknownFieldsError), "a record that fits is unreadable"
             states = [records for records in (seen, self.records) if self._meets_unknown(step, records)]
             assert states, "refused, though no record has an unknown field"
-            if "the write changes nothing" in str(refusal):  # It may be meant to store a default.
-                key = tuple(refusal.key.split("/")[1:])
-                assert any([await self._keeps(step, records, key) for records in states]), (
-                    "the write changes its record"
-                )
-                return
             writes_copies = step.form != "read" or not all(one.is_mutable for one in self.shape.shared_shapes())
             assert writes_copies, "refused, though only objects that were read are written"
-            assert not step.is_stated, "refused, though the program has stated where the fields belong"
+            if "the write changes nothing" in str(refusal):  # It may be meant to store a default.
+                key = tuple(refusal.key.split("/")[1:])
+                is_kept = [await self._keeps(step, records, key) for records in states]
+                assert any(is_kept), "refused, though the write changes its record"
+            else:
+                assert not step.is_stated, "refused, though the program has stated where the fields belong"
 
     async def _keeps(self, step, records, key):
         with suppress(NotApplicableError):
