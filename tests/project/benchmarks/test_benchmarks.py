@@ -219,7 +219,7 @@ class TestAMeasurement:
 class TestTheTable:
     def test_ratio_is_that_of_the_median_round_even_if_the_machine_changes_its_speed(self) -> None:
         measured = RowResult(Row("cluster", "n=1", {}), {"I": Timing([1, 9, 9]), "go37": Timing([2, 3, 18])})
-        assert measured.ratio("I", "go37") == 2
+        assert measured.ratio("I", "go37") == (2, 1 / 3, 2)
 
     def test_engine_that_fails_after_some_rounds_has_no_ratio(self) -> None:
         timings = {"I": Timing([1], failure="it has ended"), "go37": Timing([2, 3, 18])}
@@ -236,7 +236,7 @@ class TestTheTable:
             ["cluster n=3", "8.00", "4.00", "0.50", "200%"],
             ["cluster geometric mean", "", "", "1.00", ""],
         ]
-        assert "| cluster n=1 | 2.00 | 4.00 | 2.00 | 200% |\n" in as_markdown(results, [])
+        assert "| cluster n=1 | 2.00 | 4.00 | 2.00 (2.00 to 2.00) | 200% |\n" in as_markdown(results, [])
 
     def test_results_table_leaves_an_invalid_comparison_out_of_the_mean(self) -> None:
         results = [
@@ -270,7 +270,7 @@ class TestTheCommand:
     @pytest.mark.long
     def test_full_benchmark_run_saves_its_figures_in_the_published_results_file(self, results: Path) -> None:
         assert command.main([]) == 0
-        assert json.loads((results / "last.json").read_text())["effort"]["rounds"] == command.FULL.rounds
+        assert json.loads((results / "core.json").read_text())["effort"]["rounds"] == command.FULL.rounds
 
     @pytest.mark.long
     @pytest.mark.parametrize(
@@ -292,7 +292,7 @@ class TestTheCommand:
         assert command.main(arguments) == 0
         assert not results.exists()
         assert command.main([*arguments, "--output", str(tmp_path / "elsewhere")]) == 0
-        assert (tmp_path / "elsewhere" / "last.json").is_file()
+        assert (tmp_path / "elsewhere" / "core.json").is_file()
         assert not results.exists()
 
     @pytest.mark.parametrize("less", [{"count": 1}, {"digest": 2}], ids=["an engine left out", "a row refused"])
