@@ -10,7 +10,7 @@ import pytest
 from test_unknown_fields import ANN, BOB, JAM, TEA, Order, outcome
 from typing_extensions import TypedDict
 
-from pyraft.service import StoredValueError, Table, UnknownFieldsError, copy_of
+from pyraft.service import KEEP, StoredValueError, Table, UnknownFieldsError, copy_of
 
 attrs = pytest.importorskip("attrs")
 pydantic = pytest.importorskip("pydantic")
@@ -132,6 +132,41 @@ def test_record_that_lacks_a_default_moves_over_one_that_differs_only_in_an_unkn
 
     stored = {"a": {"count": 1, "iban": "DE"}, "b": {"count": 1, "iban": "FR"}}
     assert outcome(move, stored) == {"b": stored["a"]}
+
+
+@pytest.mark.parametrize("place", ["fields", "list", "dict"])
+@pytest.mark.parametrize("kind", ["model", "pydantic dataclass"])
+def test_records_that_lack_a_default_and_look_alike_change_places_within_a_value(kind, place):
+    record = with_factory(kind, str, str)
+    holder = {"fields": KINDS[kind](x=record, y=record), "list": list[record], "dict": dict[str, record]}[place]
+    table = Table("t/", holder)
+
+    async def swap(tx):
+        value = await tx.get(table, "a")
+        if place == "list":
+            value.reverse()
+        else:
+            put(value, x=get(value, "y"), y=get(value, "x"))
+        tx.set(table, "a", value)
+
+    def stored(*ibans):
+        records = [{"count": 1, "iban": iban} for iban in ibans]
+        return {"a": records if place == "list" else dict(zip("xy", records, strict=True))}
+
+    assert outcome(swap, stored("DE", "FR")) == stored("FR", "DE")
+
+
+@pytest.mark.parametrize("is_nested", [False, True])
+@pytest.mark.parametrize(("ttl", "is_refused"), [(60, False), (KEEP, True)])
+def test_unchanged_pydantic_dataclass_that_lacks_a_default_can_be_given_a_new_ttl(ttl, is_refused, is_nested):
+    record, plain = with_factory("pydantic dataclass", str, str), {"count": 1, "iban": "DE"}
+    table, stored = Table("t/", list[record] if is_nested else record), {"a": [plain] if is_nested else plain}
+
+    async def renew(tx):
+        tx.set(table, "a", await tx.get(table, "a"), ttl=ttl)
+
+    result = outcome(renew, stored)
+    assert "changes nothing" in str(result) if is_refused else result == stored
 
 
 @pytest.mark.parametrize("writes", [1, 2])
