@@ -187,7 +187,7 @@ def test_state_without_a_history_takes_the_schema_of_its_first_start(tmp_path):
 def test_state_without_a_history_keeps_its_tables(tmp_path, change):
     save_kept(Orders, tmp_path)
     forget_history(tmp_path)
-    with pytest.raises(sqlite3.OperationalError, match="`migrations`"):
+    with pytest.raises(sqlite3.OperationalError, match=r"`migrations`.*IF NOT EXISTS: "):
         variant(schema=f"{change}; {TABLE}")(tmp_path)
     with closing(Orders(tmp_path)) as orders:
         assert orders.column() == ["kept"]
