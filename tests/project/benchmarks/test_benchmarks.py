@@ -220,6 +220,7 @@ class TestTheTable:
     def test_ratio_is_that_of_the_median_round_even_if_the_machine_changes_its_speed(self) -> None:
         measured = RowResult(Row("cluster", "n=1", {}), {"I": Timing([1, 9, 9]), "go37": Timing([2, 3, 18])})
         assert measured.ratio("I", "go37") == (2, 1 / 3, 2)
+        assert "| 2.00 (0.33 to 2.00) |" in as_markdown([measured], [])
 
     def test_engine_that_fails_after_some_rounds_has_no_ratio(self) -> None:
         timings = {"I": Timing([1], failure="it has ended"), "go37": Timing([2, 3, 18])}

@@ -14,7 +14,7 @@ ROOT = Path(__file__).parents[3]
 RESULTS = ROOT / "benchmarks" / "results"
 PERFORMANCE = (ROOT / "docs" / "performance.md").read_text(encoding="utf-8")
 README = " ".join((ROOT / "README.md").read_text(encoding="utf-8").split())
-ROWS = json.loads((RESULTS / "core" / "last.json").read_text())["rows"]
+ROWS = json.loads((RESULTS / "core" / "core.json").read_text())["rows"]
 CORE, BATCHING = (
     {row["label"]: row["engines"] for row in ROWS if row["workload"] == name} for name in ("cluster", "batch_append")
 )

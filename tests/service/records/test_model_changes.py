@@ -158,7 +158,7 @@ def test_records_that_lack_a_default_and_look_alike_change_places_within_a_value
 
 @pytest.mark.parametrize("is_nested", [False, True])
 @pytest.mark.parametrize(("ttl", "is_refused"), [(60, False), (KEEP, True)])
-def test_unchanged_pydantic_dataclass_that_lacks_a_default_can_be_given_a_new_ttl(ttl, is_refused, is_nested):
+def test_unchanged_pydantic_dataclass_without_a_default_is_written_only_with_a_new_ttl(ttl, is_refused, is_nested):
     record, plain = with_factory("pydantic dataclass", str, str), {"count": 1, "iban": "DE"}
     table, stored = Table("t/", list[record] if is_nested else record), {"a": [plain] if is_nested else plain}
 
