@@ -14,6 +14,7 @@ from pyraft.disk.interface import NodesRecord
 from pyraft.disk.transaction import needs_sync
 from pyraft.host import HostError
 from pyraft.host.log.offline import changing
+from pyraft.host.net.nodes import NodeTable
 from pyraft.host.recovery import readmit, recover, show
 from pyraft.host.survivors import compare
 
@@ -180,6 +181,30 @@ def test_directory_that_release_0_18_has_recovered_stops_the_nodes_that_it_knows
         await cluster.start(1, 2, 3)
         await asyncio.sleep(10)
         await stop_all(cluster)
+        await cluster.start(2, 3)
+        assert await writes(cluster, "a", 2, 3) == [False, False]
+
+    simulate(scenario, tmp_path)
+
+
+@both_ways
+def test_node_that_closes_at_the_moment_of_the_news_keeps_its_mark(groups, tmp_path, monkeypatch):
+    async def scenario(cluster):
+        await cluster.found({"a": [1, 2, 3]})
+        await stop_all(cluster)
+        recover(place(cluster, 1), groups)
+        await cluster.start(2)
+        mark, closing = NodeTable.mark, []
+
+        def close_and_mark(*arguments):
+            closing.append(cluster.spawn(2, cluster.nodes[2].host.close()))
+            return mark(*arguments)
+
+        monkeypatch.setattr(NodeTable, "mark", close_and_mark)
+        await cluster.start(1)
+        await asyncio.sleep(3)
+        await closing[0]
+        cluster.kill(1, 2)
         await cluster.start(2, 3)
         assert await writes(cluster, "a", 2, 3) == [False, False]
 

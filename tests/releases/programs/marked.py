@@ -126,6 +126,7 @@ async def meet(*addresses):
             )
         await groups[0].propose(b"recovered")
         await until(lambda: all("has recovered" in group.why_unfit() or group.is_removed for group in groups[1:]))
+        await asyncio.sleep(0)  # 0.19 hands a mark to its log in the next turn of the loop, unless it closes first
 
 
 asyncio.run(asyncio.wait_for(globals()[SCENARIO](*ARGUMENTS), 100))
