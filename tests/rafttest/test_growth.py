@@ -1,5 +1,6 @@
 """Ten times the input costs about ten times the work. The tests count bytes, and lines of Python that are run."""
 
+import gc
 import sys
 import tracemalloc
 from functools import partial
@@ -41,6 +42,7 @@ def lines_run_by(work):
 
 
 def peak_bytes_of(work):
+    gc.collect()  # It empties the free lists, whose tuples tracemalloc would not count.
     tracemalloc.start()
     try:
         work()
