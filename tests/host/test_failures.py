@@ -3,7 +3,7 @@
 import asyncio
 import errno
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -205,6 +205,24 @@ def test_disk_error_during_close_is_raised_after_callers_and_listeners_are_notif
         with pytest.raises(NotServedError, match="shutting down"):
             await waiting
         assert events.heard[-1] == ("closed",)
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("has_failed", [False, True])
+def test_close_raises_if_it_cannot_write_the_table_of_nodes_unless_the_host_has_failed_before(has_failed):
+    def refuse(records):
+        raise OSError("no space left")
+
+    async def scenario():
+        log = MemoryLog(cluster="c", cluster_id="one", node=1)
+        host = await Host.open(ALONE, store=log)
+        log.commit = refuse
+        if has_failed:
+            host.fail(ValueError("a mistake"))
+        host.add_node(2, "127.0.0.1:2")
+        with nullcontext() if has_failed else pytest.raises(LogError, match="no space left"):
+            await host.close()
 
     run(scenario())
 

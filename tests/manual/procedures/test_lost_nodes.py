@@ -188,7 +188,8 @@ def test_directory_that_release_0_18_has_recovered_stops_the_nodes_that_it_knows
 
 
 @both_ways
-def test_node_that_closes_at_the_moment_of_the_news_keeps_its_mark(groups, tmp_path, monkeypatch):
+@pytest.mark.parametrize("has_close_begun", [False, True])
+def test_node_that_closes_at_the_moment_of_the_news_keeps_its_mark(groups, has_close_begun, tmp_path, monkeypatch):
     async def scenario(cluster):
         await cluster.found({"a": [1, 2, 3]})
         await stop_all(cluster)
@@ -198,7 +199,9 @@ def test_node_that_closes_at_the_moment_of_the_news_keeps_its_mark(groups, tmp_p
 
         def close_and_mark(*arguments):
             closing.append(cluster.spawn(2, cluster.nodes[2].host.close()))
-            return mark(*arguments)
+            if has_close_begun:
+                asyncio.get_running_loop().call_soon(mark, *arguments)
+            return not has_close_begun and mark(*arguments)
 
         monkeypatch.setattr(NodeTable, "mark", close_and_mark)
         await cluster.start(1)
