@@ -63,6 +63,14 @@ class Expiries:
                 "seconds of a new one"
             )
 
+    def retimed(self, writes: Mapping[str, Write]) -> set[str]:
+        """Return the fetched keys whose write gives them a new expiry, or may end one."""
+        return {
+            key
+            for key, (_, length, _) in writes.items()
+            if length or (key not in self._kept and (key in self.expiring or not self.is_complete))
+        }
+
     def keys_to_keep(self, fetched: Container[str]) -> set[str]:
         """Return the written keys whose stored lease must stay, except those that are known to have none."""
         return {key for key in self._kept if key in self.expiring or key not in fetched or not self.is_complete}

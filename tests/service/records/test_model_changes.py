@@ -1,5 +1,6 @@
 """Removed fields, copies, migrations and second reads, for each kind of record class."""
 
+import asyncio
 from copy import copy
 from dataclasses import dataclass, field, make_dataclass
 from functools import cached_property
@@ -157,16 +158,54 @@ def test_records_that_lack_a_default_and_look_alike_change_places_within_a_value
 
 
 @pytest.mark.parametrize("is_nested", [False, True])
-@pytest.mark.parametrize(("ttl", "is_refused"), [(60, False), (KEEP, True)])
-def test_unchanged_pydantic_dataclass_without_a_default_is_written_only_with_a_new_ttl(ttl, is_refused, is_nested):
+@pytest.mark.parametrize("is_in_transaction", [False, True])
+@pytest.mark.parametrize("ttl", [60, None, KEEP])
+@pytest.mark.parametrize("before", [10, None])
+def test_unchanged_pydantic_dataclass_without_a_default_is_written_only_if_its_expiry_changes(
+    before, ttl, is_in_transaction, is_nested
+):
     record, plain = with_factory("pydantic dataclass", str, str), {"count": 1, "iban": "DE"}
     table, stored = Table("t/", list[record] if is_nested else record), {"a": [plain] if is_nested else plain}
 
-    async def renew(tx):
+    async def write(tx):
         tx.set(table, "a", await tx.get(table, "a"), ttl=ttl)
 
-    result = outcome(renew, stored)
-    assert "changes nothing" in str(result) if is_refused else result == stored
+    async def calls_write(node):
+        await node.kv.set("t/a", stored["a"], ttl=before)
+        records = node.table(table)
+        await (node.transact(write) if is_in_transaction else records.set("a", await records.get("a"), ttl=ttl))
+        await asyncio.sleep(30)
+        assert await node.kv.get("t/a") == stored["a"]
+        await asyncio.sleep(60)
+
+    result = outcome(calls_write, stored)
+    if ttl is KEEP or ttl is before:
+        assert "changes nothing" in str(result)
+    else:
+        assert result == ({} if ttl else stored)
+
+
+@pytest.mark.parametrize("kind", ["model", "pydantic dataclass"])
+def test_unchanged_record_without_a_default_loses_a_removed_field_beside_an_unknown_one(kind):
+    table = Table("t/", with_factory(kind, str, str), removed=["password"])
+
+    async def purge(tx):
+        tx.set(table, "a", await tx.get(table, "a"))
+
+    assert outcome(purge, {"a": {"count": 1, "password": "x", "iban": "DE"}}) == {"a": {"count": 1, "iban": "DE"}}
+
+
+@pytest.mark.parametrize("kind", ["dataclass", "pydantic dataclass"])
+def test_model_is_backfilled_although_a_dataclass_in_it_lacks_a_default_beside_an_unknown_field(kind):
+    table = Table("t/", pydantic.create_model("Outer", inner=(with_factory(kind, str, str), ...), version=(int, 0)))
+
+    async def backfill(tx):
+        outer = await tx.get(table, "a")
+        outer.version = 0
+        tx.set(table, "a", outer)
+
+    stored = {"inner": {"count": 1, "iban": "DE"}}
+    assert outcome(backfill, {"a": stored}) == {"a": stored | {"version": 0}}
 
 
 @pytest.mark.parametrize("writes", [1, 2])
