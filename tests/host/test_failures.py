@@ -2,6 +2,7 @@
 
 import asyncio
 import errno
+import threading
 from collections.abc import Sequence
 from contextlib import nullcontext, suppress
 from dataclasses import replace
@@ -223,6 +224,38 @@ def test_close_raises_if_it_cannot_write_the_table_of_nodes_unless_the_host_has_
         host.add_node(2, "127.0.0.1:2")
         with nullcontext() if has_failed else pytest.raises(LogError, match="no space left"):
             await host.close()
+
+    run(scenario())
+
+
+def test_close_writes_the_table_of_nodes_although_a_state_machine_hangs():
+    has_begun, may_end = threading.Event(), threading.Event()
+
+    class Hanging(Notebook):
+        def capture(self):
+            return lambda: (has_begun.set(), may_end.wait(), b"")[-1]
+
+    async def closes(host):
+        with suppress(TimeoutError):
+            await host.close()
+            return True
+
+    async def scenario():
+        log = MemoryLog(cluster="c", cluster_id="one", node=1)
+        host = await Host.open(replace(ALONE, close_seconds=0.1), store=log)
+        group = await host.open_group("main", Hanging())
+        await group.propose(b"x")
+        snapshot = asyncio.create_task(group.snapshot())
+        try:
+            await until(has_begun.is_set)
+            host.add_node(2, "127.0.0.1:2222")
+            with pytest.raises(TimeoutError):
+                await host.close()
+            await until(lambda: "127.0.0.1:2222" in log.nodes)
+        finally:
+            may_end.set()
+            await asyncio.gather(snapshot, return_exceptions=True)
+            await until(lambda: closes(host))
 
     run(scenario())
 
