@@ -4,6 +4,7 @@ import asyncio
 from copy import copy
 from dataclasses import dataclass, field, make_dataclass
 from functools import cached_property
+from typing import Annotated, Any
 from uuid import UUID, uuid4
 
 import msgspec
@@ -116,7 +117,7 @@ def test_backfill_of_a_default_beside_an_unknown_field_is_stored_or_refused(kind
         record.extra = "EUR"
         tx.set(table, "a", record)
 
-    result = outcome(backfill, {"a": {"count": 1, "fax": ""}})
+    result = outcome(backfill, {"a": {"fax": "", "count": 1}})
     if kind == "pydantic dataclass" and not removed:
         assert all(words in str(result) for words in ("'extra' is not stored", "removed="))
     else:
@@ -195,17 +196,33 @@ def test_unchanged_record_without_a_default_loses_a_removed_field_beside_an_unkn
     assert outcome(purge, {"a": {"count": 1, "password": "x", "iban": "DE"}}) == {"a": {"count": 1, "iban": "DE"}}
 
 
+SLIGHT_CHANGES = {
+    "a default": ({}, None),
+    "an order": ({"other": {"a": 1, "b": 2}}, {"b": 2, "a": 1}),
+    "a type": ({"other": 1}, True),
+    "a sign": ({"other": 0.0}, -0.0),
+    "a validator": ({"other": [{"x": 1}, {}]}, [{"x": 1}]),
+}
+
+
+@pytest.mark.parametrize(("before", "after"), SLIGHT_CHANGES.values(), ids=SLIGHT_CHANGES)
+@pytest.mark.parametrize("outer_kind", ["model", "pydantic dataclass"])
 @pytest.mark.parametrize("kind", ["dataclass", "pydantic dataclass"])
-def test_model_is_backfilled_although_a_dataclass_in_it_lacks_a_default_beside_an_unknown_field(kind):
-    table = Table("t/", pydantic.create_model("Outer", inner=(with_factory(kind, str, str), ...), version=(int, 0)))
+def test_slight_change_is_stored_although_a_dataclass_beside_it_lacks_a_default(kind, outer_kind, before, after):
+    inner = with_factory(kind, str, str)
+    other = Annotated[Any, pydantic.AfterValidator(lambda one: list(filter(None, one)) if type(one) is list else one)]
+    if outer_kind == "model":
+        outer = pydantic.create_model("Outer", inner=(inner, ...), other=(other, None))
+    else:
+        outer = pydantic.dataclasses.dataclass(make_dataclass("Outer", [("inner", inner), ("other", other, None)]))
+    table, stored = Table("t/", outer), {"inner": {"count": 1, "iban": "DE"}}
 
-    async def backfill(tx):
-        outer = await tx.get(table, "a")
-        outer.version = 0
-        tx.set(table, "a", outer)
+    async def change(tx):
+        value = await tx.get(table, "a")
+        value.other = after
+        tx.set(table, "a", value)
 
-    stored = {"inner": {"count": 1, "iban": "DE"}}
-    assert outcome(backfill, {"a": stored}) == {"a": stored | {"version": 0}}
+    assert repr(outcome(change, {"a": stored | before})) == repr({"a": stored | {"other": after}})
 
 
 @pytest.mark.parametrize("writes", [1, 2])
