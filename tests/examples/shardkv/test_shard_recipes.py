@@ -17,6 +17,7 @@ from examples.shardkv.routes import Routes
 from examples.shardkv.rpc import eraftkv_pb2 as pb
 from examples.shardkv.states import StateOptions
 from pyraft.host import GroupOptions, NotServedError
+from pyraft.host.runtime.repair import Opening
 
 pytestmark = pytest.mark.long
 
@@ -35,8 +36,18 @@ async def exit_code(servers, *arguments):
 
 
 @pytest.mark.parametrize("waits", [True, False])
-def test_change_of_the_backend_deletes_the_last_copy_unless_it_waits_for_the_status_check(tmp_path, capsys, waits):
+def test_change_of_the_backend_deletes_the_last_copy_unless_it_waits_for_the_status_check(
+    tmp_path, capsys, monkeypatch, waits
+):
     pytest.importorskip("rocksdict")
+    ask, has_rolled = Opening._ask, asyncio.Event()
+
+    async def ask_slowly(*arguments):
+        await has_rolled.wait()
+        return await ask(*arguments)
+
+    if not waits:  # The copy of one key could otherwise win the race against the next restart.
+        monkeypatch.setattr(Opening, "_ask", ask_slowly)
 
     async def scenario():
         async with store(tmp_path, 3) as (nodes, routes), AsyncExitStack() as restarted:
@@ -55,6 +66,7 @@ def test_change_of_the_backend_deletes_the_last_copy_unless_it_waits_for_the_sta
                 await restarted.enter_async_context(new)
                 while waits and await exit_code(servers, "status", "--check"):
                     await asyncio.sleep(0.05)
+            has_rolled.set()
             capsys.readouterr()
             found = await exit_code(servers, "get", key), capsys.readouterr().out
             assert found == ((0, "precious\n") if waits else (1, ""))
