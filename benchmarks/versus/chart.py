@@ -37,7 +37,7 @@ _BAR_INCHES: Final = 0.26
 def write(path: Path, run: Run) -> None:
     """Draw a panel for each pair. The picture has its own white ground, so the page's colour does not matter."""
     mpl.rcParams["svg.hashsalt"] = "pyraft"  # the same run gives the same file
-    # A run is too short for raftexample's default policy to make a snapshot, so those rows would flatter it.
+    # By default, raftexample makes far fewer snapshots than etcd, so those rows would flatter it.
     shown = [one for one in run.results if not (one.row.ours.default_snapshots or one.row.ours.is_cost)]
     panels = {sides: found for sides in _PANELS if (found := [one for one in shown if _sides(one) == sides])}
     if not panels:

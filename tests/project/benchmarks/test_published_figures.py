@@ -1,82 +1,97 @@
-"""The figures of the README, and of the manual's first two benchmarks, are those of the stored results."""
+"""The figures of the README and of the manual are those of the stored results."""
 
 import json
 import re
 from pathlib import Path
-from statistics import geometric_mean
 
 import pytest
 
+from benchmarks.ratios import Ratio
 from benchmarks.versus.results import Run
-from benchmarks.versus.rows import PERCENTILES
 
 ROOT = Path(__file__).parents[3]
 RESULTS = ROOT / "benchmarks" / "results"
 PERFORMANCE = (ROOT / "docs" / "performance.md").read_text(encoding="utf-8")
 README = " ".join((ROOT / "README.md").read_text(encoding="utf-8").split())
-ROWS = json.loads((RESULTS / "core" / "core.json").read_text())["rows"]
-CORE, BATCHING = (
-    {row["label"]: row["engines"] for row in ROWS if row["workload"] == name} for name in ("cluster", "batch_append")
-)
+CORE = {
+    (row["workload"], row["label"]): row["engines"] for row in json.loads((RESULTS / "core.json").read_text())["rows"]
+}
 VERSUS = {result.row.label: result for result in Run.read(RESULTS / "versus.json").results}
+PEERS = {
+    "etcd raft v3.7.0": ("go37", "cluster"),
+    "etcd raft v3.6.0": ("go36", "cluster"),
+    "raft-rs": ("rs", "cluster"),
+    "raft-rs's best, `batch_append`": ("rs", "batch_append"),
+}
 
 
-def cells(figures):
-    return f"| {' | '.join(figures)} |"
+def cells(*figures):
+    return f"| {' | '.join(map(str, figures))} |"
+
+
+def engines(batch, workload="cluster"):
+    return CORE[workload, f"n=3 batch={batch} 128 B"]
 
 
 def core_rate(build, batch):
-    exact = 1e9 / CORE[f"n=3 batch={batch} 128 B"][build]["median"]
+    exact = 1e9 / engines(batch)[build]["median"]
     return f"{float(f'{exact:.2g}'):,.0f}"
 
 
-def core_ratio(ours, theirs, digits=1):
-    """Return the mean of the core's rows, and their range."""
-    ratios = [row[theirs]["median"] / row[ours]["median"] for row in CORE.values()]
-    return f"{geometric_mean(ratios):.{digits}f} ({min(ratios):.{digits}f} to {max(ratios):.{digits}f})"
+def core_ratio(build, batch, peer, workload):
+    row = engines(batch, workload)
+    return Ratio.of(row[peer]["samples"], row[build]["samples"])
 
 
-def test_documented_speed_ratios_of_the_raft_core_match_the_stored_benchmark_results():
-    looped, own = ([core_ratio(ours, theirs) for theirs in ("go37", "go36", "rs")] for ours in "LI")
-    interpreted = [core_ratio("P", "go37", digits=2)]
-    for figures in looped, own, interpreted:
-        assert cells(figures) in PERFORMANCE
+def figures_under(heading):
+    """Return the last three cells of each row with a ratio in that section of the manual."""
+    section = PERFORMANCE.partition(f"## {heading}\n")[2].partition("\n## ")[0]
+    return re.findall(r"(?:\| [\d,.]+ ){2}\| [\d.]+ \([\d.]+ to [\d.]+\) \|", section)
+
+
+def test_every_stored_figure_has_five_rounds():
+    rounds = {len(engine["samples"]) for row in CORE.values() for engine in row.values()}
+    rounds |= {len(side) for one in VERSUS.values() for side in (one.ours, one.theirs)}
+    assert rounds == {5}
 
 
 @pytest.mark.parametrize("batch", [1, 64])
-@pytest.mark.parametrize(("build", "name"), [("I", "compiled"), ("P", "interpreted")])
-def test_readme_gives_each_core_rate_the_ratios_of_its_own_load(build, name, batch):
-    row = CORE[f"n=3 batch={batch} 128 B"]
-    ratios = [f"{row[theirs]['median'] / row[build]['median']:.2f}" for theirs in ("go37", "go36", "rs")]
-    assert cells([name, str(batch), core_rate(build, batch), *ratios]) in README
+@pytest.mark.parametrize(("build", "name"), [("L", "`ReadyLoop`"), ("I", "your own loop")])
+def test_the_manual_has_the_stored_figures_of_the_core(build, name, batch):
+    ratios = (core_ratio(build, batch, *peer) for peer in PEERS.values())
+    assert cells(name, batch, core_rate(build, batch), *ratios) in PERFORMANCE
 
 
-def test_published_ratios_to_raft_rs_with_batch_append_are_the_stored_ones():
-    row = BATCHING["n=3 batch=64 128 B"]
-    own, looped = (f"{row['rs']['median'] / row[build]['median']:.2f}" for build in "IL")
-    assert f"the last ratio is {own}" in README
-    assert f"{own} times its rate, and `ReadyLoop` {looped}" in " ".join(PERFORMANCE.split())
+def test_the_manual_has_the_stored_rates_of_the_interpreted_core():
+    assert f"{core_rate('P', 1)} singly, and {core_rate('P', 64)} in batches" in PERFORMANCE
 
 
-def test_published_core_rates_are_the_stored_medians_rounded_to_two_digits():
-    for build in "LIP":
-        assert cells(core_rate(build, batch) for batch in (1, 64)) in PERFORMANCE
+def test_the_readme_has_the_stored_figures_of_the_core():
+    assert f"{core_rate('I', 1)} entries a second singly, and {core_rate('I', 64)} in batches" in README
+    for name, peer in PEERS.items():
+        assert cells(name, *(core_ratio("I", batch, *peer) for batch in (1, 64))) in README
 
 
-def test_documented_variation_between_core_benchmark_runs_equals_the_largest_in_the_stored_results():
-    spread = max(max(one["samples"]) / min(one["samples"]) for row in CORE.values() for one in row.values())
-    assert f"differ by up to {spread:.1f} times" in PERFORMANCE
+@pytest.mark.parametrize("batch", [1, 64])
+def test_raft_rs_is_at_its_best_with_batch_append(batch):
+    assert min({name for name, _ in CORE}, key=lambda name: engines(batch, name)["rs"]["median"]) == "batch_append"
 
 
-@pytest.mark.parametrize("label", [label for label in VERSUS if "p50" in label])
-def test_documented_latencies_match_the_medians_of_the_stored_benchmark_results(label):
-    for figures in zip(*(VERSUS[label.replace("p50", kind)].shown() for kind in PERCENTILES), strict=True):
-        assert cells(figures) in PERFORMANCE
+def test_the_readme_has_the_stored_ratios_to_pysyncobj():
+    many, one = (VERSUS[f"host / PySyncObj: propose {callers}"].ratio for callers in (256, 1))
+    assert f"{many} times the rate of PySyncObj" in README
+    assert f"with one, {one}" in README
 
 
-def test_documented_throughputs_match_the_medians_of_the_stored_benchmark_results():
-    figures = [figure for one in VERSUS.values() if not one.row.ours.rate for figure in one.shown()]
-    assert [figure for figure in figures if cells([figure]) not in PERFORMANCE] == []
+def test_the_manual_has_stored_figures_of_durable_nodes():
+    shown = figures_under("Three durable nodes")
+    assert len(shown) > 10
+    assert set(shown) <= {cells(*one.shown(), one.ratio) for one in VERSUS.values()}
+
+
+def test_the_manual_lists_every_load_of_durable_nodes_that_a_peer_wins():
+    lost = [cells(*one.shown(), one.ratio) for one in VERSUS.values() if one.times_as_good.median < 1]
+    assert sorted(figures_under("Where a peer is ahead")) == sorted(lost)
 
 
 @pytest.mark.parametrize(
