@@ -110,6 +110,7 @@ class Deployment(Nodes):
             await self.serves(1, 2, 3)
             await self.end("stop", 1, 2, 3)
             self.begin(1, 2, 3, percent=percent)
+            await self.serves(1, 2, 3)  # Two nodes would take a call, and refuse it until the third has the edit.
         await self.sells()
 
     async def refuses(self, *ids, percent):
